@@ -1,12 +1,13 @@
 //! Process statistics and signals.
 
 use std::process::{Child, Command, ExitStatus};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub use cairn_protocol::seeds::setting;
 
-/// `USER_HZ`, the unit of CPU times in `/proc`.
-const TICKS_PER_SECOND: f64 = 100.0;
+/// The unit of times in `/proc`.
+pub const TICK: Duration = Duration::from_millis(10);
 
 /// Returns a field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes, or 0 if it is
 /// absent.
@@ -20,16 +21,17 @@ fn status_number(pid: u32, field: &str) -> Option<u64> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
+/// Returns a field of `/proc/PID/stat`, numbered as in proc(5), or 0 if the process is gone.
+pub fn stat_field(pid: u32, number: usize) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // The second field, the name in parentheses, may contain any character.
+    let mut rest = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    rest.nth(number - 3).and_then(|field| field.parse().ok()).unwrap_or(0)
+}
+
 /// Returns a process's user and system CPU time so far, in seconds.
 pub fn cpu_seconds(pid: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name in parentheses may contain any character. utime and stime are the 12th and 13th
-    // fields after it.
-    let fields = stat.rsplit(')').next().unwrap_or_default();
-    let ticks = |at: usize| -> f64 {
-        fields.split_whitespace().nth(at).and_then(|t| t.parse().ok()).unwrap_or(0.0)
-    };
-    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
+    (stat_field(pid, 14) + stat_field(pid, 15)) as f64 * TICK.as_secs_f64()
 }
 
 /// Sends SIGTERM to a process.
@@ -96,6 +98,16 @@ pub fn eventually(timeout: Duration, mut condition: impl FnMut() -> bool) -> boo
         std::thread::sleep(Duration::from_millis(10));
     }
     true
+}
+
+/// Sets a flag on drop, so that the threads of a scope stop even if the test panics.
+#[derive(Debug)]
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Asserts that `took` is below `limit`.

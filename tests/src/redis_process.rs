@@ -29,16 +29,15 @@ impl Peer {
     /// # Panics
     /// If it cannot be run, or does not respond within two minutes, which allows for loading data.
     pub fn start(program: &Path, dir: &Path, args: &[&str]) -> Peer {
-        let peer = Peer::exec(program, dir, args);
-        let ready = process::eventually(Duration::from_secs(120), || peer.answers());
-        assert!(ready, "{} does not answer", program.display());
-        peer
+        Peer::start_within(&[], program, dir, args)
     }
 
-    /// Spawns the server without waiting for it to be ready.
-    pub fn exec(program: &Path, dir: &Path, args: &[&str]) -> Peer {
+    /// Like [`Peer::start`], under the command prefix `within`.
+    pub fn start_within(within: &[&str], program: &Path, dir: &Path, args: &[&str]) -> Peer {
         let port = ports::claim(1);
-        let child = Command::new(program)
+        let mut words = within.iter().map(AsRef::as_ref).chain([program.as_os_str()]);
+        let child = Command::new(words.next().expect("the program at least"))
+            .args(words)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"])
             .arg(dir)
             .args(args)
@@ -47,7 +46,10 @@ impl Peer {
             .stderr(Stdio::null())
             .spawn()
             .unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display()));
-        Peer { child, address: SocketAddr::from(([127, 0, 0, 1], port)) }
+        let peer = Peer { child, address: SocketAddr::from(([127, 0, 0, 1], port)) };
+        let ready = process::eventually(Duration::from_secs(120), || peer.answers());
+        assert!(ready, "{} does not answer", program.display());
+        peer
     }
 
     fn answers(&self) -> bool {

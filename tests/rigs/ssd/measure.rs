@@ -1,16 +1,20 @@
 //! Drives a workload over unpipelined connections, and prints its row of the table.
 
-use std::io::Result;
-use std::path::Path;
+use std::io::{ErrorKind, Result};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cairn_load::Latencies;
+use cairn_tests::resp::Reply;
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
+
 use crate::options::{MB, Options};
-use crate::resp::{self, Connection, Reply, Request, TIMEOUT};
-use crate::servers::{self, Elections, Node, Product, Usage};
-use crate::sys::{self, PollFd};
-use crate::{data, fail};
+use crate::replies::{Request, TIMEOUT, bulk, is_refusal};
+use crate::servers::{Elections, Node, Usage};
+use crate::{data, fail, is_interrupted};
 
 const BYSTANDER_KEY: &str = "bystander";
 const BYSTANDER_PAUSE: Duration = Duration::from_millis(5);
@@ -39,36 +43,33 @@ pub trait Workload {
 #[derive(Default)]
 pub struct Outcome {
     /// Of hits only, because a miss needs no read from the disk.
-    latencies: Vec<Duration>,
-    misses: usize,
+    latencies: Latencies,
+    misses: u64,
     refusals: usize,
     elapsed: Duration,
 }
 
 impl Outcome {
     pub fn ops_per_second(&self) -> f64 {
-        self.latencies.len() as f64 / self.elapsed.as_secs_f64()
+        self.latencies.count() as f64 / self.elapsed.as_secs_f64()
     }
 
     pub fn median_ms(&self) -> f64 {
-        percentile_ms(&self.latencies, 50)
+        percentile_ms(&self.latencies, 50.0)
     }
 }
 
-pub fn percentile_ms(sorted: &[Duration], percent: usize) -> f64 {
-    let at = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
-    sorted.get(at).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
+fn percentile_ms(latencies: &Latencies, percent: f64) -> f64 {
+    latencies.percentile(percent).as_secs_f64() * 1e3
 }
 
-fn percentiles(sorted: &[Duration], percents: &[usize]) -> String {
-    let times = percents.iter().map(|&percent| format!("{:.2}", percentile_ms(sorted, percent)));
+pub fn percentiles(latencies: &Latencies, percents: &[f64]) -> String {
+    let times = percents.iter().map(|&percent| format!("{:.2}", percentile_ms(latencies, percent)));
     times.collect::<Vec<_>>().join(" / ")
 }
 
 pub struct Bench<'a> {
     pub options: &'a Options,
-    pub product: Product,
-    pub program: &'a Path,
     pub nodes: &'a [Node],
     pub is_cache: bool,
     /// The bytes that the first node had written when it last settled.
@@ -85,44 +86,53 @@ impl Bench<'_> {
         time: Duration,
     ) -> Result<Outcome> {
         let targets = if self.options.uses_all_nodes { self.nodes } else { &self.nodes[..1] };
-        let connections = targets.iter().cycle().take(clients).map(|n| Connection::open(n.port));
+        let connections = targets.iter().cycle().take(clients).map(Node::connect);
         let mut connections = connections.collect::<Result<Vec<_>>>()?;
-        let mut fds: Vec<_> = connections.iter().map(|one| PollFd::new(one.fd())).collect();
+        let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(clients));
+        for (at, connection) in connections.iter().enumerate() {
+            let fd = connection.stream().as_raw_fd();
+            poll.registry().register(&mut SourceFd(&fd), Token(at), Interest::READABLE)?;
+        }
         let mut in_flight: Vec<Option<(_, Instant)>> = (0..clients).map(|_| None).collect();
-        let mut outcome = Outcome::default();
-        let start = Instant::now();
-        loop {
-            for ((connection, fd), slot) in connections.iter_mut().zip(&fds).zip(&mut in_flight) {
-                if fd.is_ready() {
-                    connection.fill()?;
-                    let Some(reply) = connection.take()? else { continue };
-                    let Some((sent, sent_at)) = slot.take() else {
-                        return fail(format!("a reply without a request: {reply:?}"));
-                    };
+        let (mut outcome, start) = (Outcome::default(), Instant::now());
+        let mut ready: Vec<usize> = (0..clients).collect();
+        while !is_interrupted() {
+            for &at in &ready {
+                if let Some((sent, sent_at)) = in_flight[at].take() {
+                    let reply = connections[at].receive()?;
                     let latency = sent_at.elapsed();
-                    let is_refusal = reply.is_refusal(self.is_cache);
-                    match workload.check(sent, (!is_refusal).then_some(reply))? {
-                        _ if is_refusal => outcome.refusals += 1,
-                        true => outcome.latencies.push(latency),
+                    let is_refused = is_refusal(&reply, self.is_cache);
+                    match workload.check(sent, (!is_refused).then_some(reply))? {
+                        _ if is_refused => outcome.refusals += 1,
+                        true => outcome.latencies.record(latency),
                         false if self.is_cache => outcome.misses += 1,
                         false => return fail("a key or list element is missing"),
                     }
+                } else if !events.is_empty() {
+                    return fail(format!(
+                        "a reply without a request: {:?}",
+                        connections[at].receive()
+                    ));
                 }
-                if slot.is_none()
-                    && start.elapsed() < time
+                if start.elapsed() < time
                     && let Some((request, sent)) = workload.next()
                 {
-                    *slot = Some((sent, Instant::now()));
-                    connection.send(&request)?;
+                    in_flight[at] = Some((sent, Instant::now()));
+                    connections[at].send_raw(&request)?;
                 }
             }
             if in_flight.iter().all(Option::is_none) {
                 outcome.elapsed = start.elapsed();
-                outcome.latencies.sort_unstable();
                 return Ok(outcome);
             }
-            sys::wait_readable(&mut fds, TIMEOUT)?;
+            match poll.poll(&mut events, Some(TIMEOUT)) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(()) if events.is_empty() => return Err(ErrorKind::TimedOut.into()),
+                other => other?,
+            }
+            ready = events.iter().map(|event| event.token().0).collect();
         }
+        fail("interrupted")
     }
 
     fn usage(&self) -> Result<Vec<Usage>> {
@@ -135,11 +145,12 @@ impl Bench<'_> {
         const SAMPLES: u32 = 6;
         let written_bytes = || self.nodes[0].usage().map(|usage| usage.written_bytes);
         let new_bytes = written_bytes()? - self.settled_bytes.load(Ordering::Relaxed);
-        if self.product == Product::Kvrocks && new_bytes > QUIET_BYTES {
+        if self.options.kvrocks.is_some() && new_bytes > QUIET_BYTES {
             // Otherwise the next row would pay for this one's write buffer. After reads, a flush
             // would only add a tiny file, which can trigger a compaction.
-            if let Reply::Error(text) = resp::call(self.nodes[0].port, &[b"FLUSHMEMTABLE"])? {
-                return fail(format!("FLUSHMEMTABLE: {text}"));
+            let reply = self.nodes[0].call(&[b"FLUSHMEMTABLE"])?;
+            if reply.is_error() {
+                return fail(format!("FLUSHMEMTABLE: {reply:?}"));
             }
         }
         let (start, mut totals) = (Instant::now(), Vec::new());
@@ -157,24 +168,21 @@ impl Bench<'_> {
     }
 
     /// Returns the latencies of a hot key, and by how much the pauses between its reads overran.
-    fn bystander(&self, value: &Reply, is_done: &AtomicBool) -> Result<[Vec<Duration>; 2]> {
-        let mut connection = Connection::open(self.nodes[0].port)?;
-        let request = resp::request(&[b"GET", BYSTANDER_KEY.as_bytes()]);
-        let (mut latencies, mut overruns) = (Vec::new(), Vec::new());
+    fn bystander(&self, value: &Reply, is_done: &AtomicBool) -> Result<[Latencies; 2]> {
+        let mut connection = self.nodes[0].connect()?;
+        let (mut latencies, mut overruns) = (Latencies::default(), Latencies::default());
         while !is_done.load(Ordering::Relaxed) {
             let start = Instant::now();
-            let reply = connection.call(&request)?;
-            latencies.push(start.elapsed());
-            let is_evicted = self.is_cache && reply == Reply::Nil;
-            if reply != *value && !is_evicted && !reply.is_refusal(self.is_cache) {
+            let reply = connection.call(&["GET", BYSTANDER_KEY])?;
+            latencies.record(start.elapsed());
+            let is_evicted = self.is_cache && reply.is_null();
+            if reply != *value && !is_evicted && !is_refusal(&reply, self.is_cache) {
                 return fail(format!("the bystander read {reply:?}"));
             }
             let start = Instant::now();
             thread::sleep(BYSTANDER_PAUSE);
-            overruns.push(start.elapsed() - BYSTANDER_PAUSE);
+            overruns.record(start.elapsed() - BYSTANDER_PAUSE);
         }
-        latencies.sort_unstable();
-        overruns.sort_unstable();
         Ok([latencies, overruns])
     }
 
@@ -187,8 +195,8 @@ impl Bench<'_> {
         note: impl FnOnce(&Outcome) -> Option<String>,
     ) -> Result<Outcome> {
         let value = data::value(BYSTANDER_KEY, 0, 100);
-        servers::write_key(self.nodes[0].port, BYSTANDER_KEY, &value)?;
-        let (value, is_done) = (Reply::Text(value), AtomicBool::new(false));
+        self.nodes[0].write_key(BYSTANDER_KEY, &value)?;
+        let (value, is_done) = (bulk(value), AtomicBool::new(false));
         let mut elections = Elections::follow(self.nodes)?;
         let before = self.usage()?;
         let (outcome, bystander) = thread::scope(|scope| {
@@ -201,7 +209,7 @@ impl Bench<'_> {
         let has_settled = self.settle()?;
         let after = self.usage()?;
 
-        let hits = outcome.latencies.len();
+        let hits = outcome.latencies.count();
         let per_command = |field: fn(&Usage) -> u64, unit: f64, decimals: usize| {
             let costs = before.iter().zip(&after).map(|(before, after)| {
                 format!("{:.decimals$}", (field(after) - field(before)) as f64 / unit / hits as f64)
@@ -216,23 +224,23 @@ impl Bench<'_> {
             let percent = 100.0 * outcome.misses as f64 / (hits + outcome.misses) as f64;
             notes.push(format!("{percent:.1} % misses"));
         }
-        for (count, what) in [(outcome.refusals, "refused"), (elections.poll()?.len(), "elections")]
+        for (count, what) in [(outcome.refusals, "refused"), (elections.poll().len(), "elections")]
         {
             notes.extend((count > 0).then(|| format!("**{count} {what}**")));
         }
-        let stall_ms = percentile_ms(&overruns, 99);
+        let stall_ms = percentile_ms(&overruns, 99.0);
         notes
             .extend((stall_ms > STALL_MS).then(|| format!("machine stalls: p99 {stall_ms:.0} ms")));
         notes.extend((!has_settled).then(|| "**not settled**".into()));
         println!(
             "| {name} | {clients} | {:.0} | {} | {} | {} | {} | {} | {} | {} |",
             outcome.ops_per_second(),
-            percentiles(&outcome.latencies, &[50, 99]),
+            percentiles(&outcome.latencies, &[50.0, 99.0]),
             per_command(|usage| usage.read_bytes, 1e3, 1),
             per_command(|usage| usage.written_bytes, 1e3, 1),
             per_command(|usage| usage.major_faults, 1.0, 2),
             per_command(|usage| usage.cpu_us, 1.0, 0),
-            percentiles(&bystander, &[50, 99, 100]),
+            percentiles(&bystander, &[50.0, 99.0, 100.0]),
             notes.join("; ")
         );
         Ok(outcome)

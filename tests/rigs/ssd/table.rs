@@ -1,18 +1,21 @@
 //! The data sets and rows of the table.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Result, Write};
 use std::ops::Range;
-use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::data::{self, LOADERS, Random, is_value, scatter, value};
+use cairn_tests::resp::Reply;
+use cairn_tests::rng::Rng;
+use cairn_tests::scratch::{Medium, Scratch};
+
+use crate::data::{self, LOADERS, is_value, scatter, value};
 use crate::fail;
 use crate::measure::{Bench, HEADER, Outcome, Workload};
 use crate::options::{MB, Options};
-use crate::resp::{self, Reply, Request, request};
-use crate::servers::{self, Node, Product};
+use crate::replies::{NIL, Request, bulk, ok, request};
+use crate::servers::{self, Node};
 
 const SMALL_BYTES: usize = 1000;
 const LARGE_BYTES: usize = 4 << 20;
@@ -25,7 +28,6 @@ const HOT_REQUESTS_PERCENT: u64 = 95;
 /// Per hot key. Then all but 0.2 % of them have been read four times.
 const WARM_UP_READS: u64 = 13;
 const RATIO_ROUNDS: usize = 5;
-const AMPLE_PORT_OFFSET: u16 = 3;
 
 fn small_key(id: u64) -> String {
     format!("small:{id}")
@@ -37,8 +39,10 @@ fn set_request(key: &str, version: u32, len_bytes: usize) -> Request {
 
 fn check_string(key: &str, version: u32, len_bytes: usize, reply: Reply) -> Result<bool> {
     match reply {
-        Reply::Nil => Ok(false),
-        Reply::Text(bytes) if bytes.len() == len_bytes && is_value(key, version, &bytes) => {
+        NIL => Ok(false),
+        Reply::Bulk(_, Some(bytes))
+            if bytes.len() == len_bytes && is_value(key, version, &bytes) =>
+        {
             Ok(true)
         }
         reply => fail(format!("GET {key} returned {reply:?}, not version {version}")),
@@ -57,7 +61,7 @@ struct KeyState {
 struct Strings {
     first_id: u64,
     keys: Vec<KeyState>,
-    random: Random,
+    random: Rng,
     is_cache: bool,
     is_skewed: bool,
     set_percent: u64,
@@ -105,9 +109,9 @@ impl Workload for Strings {
         state.is_in_flight = false;
         match reply {
             None => {}
-            Some(Reply::Nil) => state.is_evicted = true,
+            Some(NIL) => state.is_evicted = true,
             Some(reply) if !is_set => return check_string(&key, state.version, SMALL_BYTES, reply),
-            Some(reply) if reply == Reply::ok() => state.version += 1,
+            Some(reply) if reply == ok() => state.version += 1,
             Some(reply) => return fail(format!("SET {key} returned {reply:?}")),
         }
         Ok(!state.is_evicted)
@@ -127,7 +131,7 @@ impl Workload for NewKeys {
 
     fn check(&mut self, (): (), reply: Option<Reply>) -> Result<bool> {
         match reply {
-            Some(reply) if reply != Reply::ok() => fail(format!("SET returned {reply:?}")),
+            Some(reply) if reply != ok() => fail(format!("SET returned {reply:?}")),
             _ => Ok(true),
         }
     }
@@ -160,12 +164,12 @@ impl Workload for ColdReads {
         let is_suffix = |items: &[Reply]| {
             let mut pairs = items.iter().rev().zip((0..LIST_MESSAGES).rev());
             items.len() <= LIST_MESSAGES as usize
-                && pairs.all(|(item, at)| *item == Reply::Text(value(&key, at, SMALL_BYTES)))
+                && pairs.all(|(item, at)| *item == bulk(value(&key, at, SMALL_BYTES)))
         };
         match reply {
             None => Ok(false),
             Some(reply) if !self.is_list => check_string(&key, 0, LARGE_BYTES, reply),
-            Some(Reply::Array(items)) if is_suffix(&items) => {
+            Some(Reply::List(_, Some(items))) if is_suffix(&items) => {
                 Ok(items.len() == LIST_MESSAGES as usize)
             }
             Some(reply) => fail(format!("LRANGE {key} returned {reply:?}")),
@@ -175,21 +179,21 @@ impl Workload for ColdReads {
 
 /// Loads data, and reports to standard error so as not to break up the table.
 fn load(
-    bench: &Bench,
+    bench: &Bench<'_>,
     what: &str,
     loaders: usize,
     jobs: u64,
     pipelines: impl Fn(u64) -> Vec<Vec<Request>> + Sync,
 ) -> Result<()> {
     let start = Instant::now();
-    data::load(bench.nodes[0].port, bench.is_cache, loaders, jobs, pipelines)?;
+    data::load(&bench.nodes[0], bench.is_cache, loaders, jobs, pipelines)?;
     let suffix = if bench.settle()? { "" } else { ", but the disk is still busy" };
     eprintln!("loaded {what} in {:.0} s{suffix}", start.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Writes the 1 KB values, and turns a cache over.
-fn load_strings(bench: &Bench) -> Result<Strings> {
+fn load_strings(bench: &Bench<'_>) -> Result<Strings> {
     let options = bench.options;
     let rounds = if bench.is_cache { 1 + options.turnovers } else { 1 };
     let jobs = rounds * options.data_bytes / SMALL_BYTES as u64 / KEYS_PER_PIPELINE;
@@ -199,17 +203,17 @@ fn load_strings(bench: &Bench) -> Result<Strings> {
         vec![ids.map(|id| set_request(&small_key(id), 0, SMALL_BYTES)).collect()]
     })?;
     // Most survivors are among the newest keys. Finding them all would take a scan of cold data.
-    let count = match bench.is_cache.then(|| resp::call(bench.nodes[0].port, &[b"DBSIZE"])) {
+    let count = match bench.is_cache.then(|| bench.nodes[0].call(&[b"DBSIZE"])).transpose()? {
         None => written,
-        Some(reply) => match reply? {
-            Reply::Integer(keys @ 100..) => written.min(keys as u64),
-            reply => return fail(format!("DBSIZE returned {reply:?}")),
+        Some(reply) => match reply.int() {
+            Some(keys @ 100..) => written.min(keys as u64),
+            _ => return fail(format!("DBSIZE returned {reply:?}")),
         },
     };
     Ok(Strings {
         first_id: written - count,
         keys: vec![KeyState::default(); count as usize],
-        random: Random::new(options.seed, 0),
+        random: data::random(options.seed, 0),
         is_cache: bench.is_cache,
         is_skewed: false,
         set_percent: 0,
@@ -218,21 +222,17 @@ fn load_strings(bench: &Bench) -> Result<Strings> {
 
 /// Compares with a second deployment that has ample RAM. They alternate, because a machine's speed
 /// can drift by more than they differ.
-fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
-    let Options { clients, warm_up, row_time, ram_bytes, data_bytes, port, .. } = *bench.options;
-    let options = Options {
-        ram_bytes: ram_bytes + 4 * data_bytes,
-        port: port + AMPLE_PORT_OFFSET,
-        turnovers: 0,
-        ..bench.options.clone()
-    };
-    with_bench(&options, bench.product, bench.program, |ample| {
+fn skewed_rows(bench: &Bench<'_>, strings: &mut Strings) -> Result<()> {
+    let Options { clients, warm_up, row_time, ram_bytes, data_bytes, .. } = *bench.options;
+    let options =
+        Options { ram_bytes: ram_bytes + 4 * data_bytes, turnovers: 0, ..bench.options.clone() };
+    with_bench(&options, |ample| {
         let mut ample_strings = load_strings(ample)?;
         ample.nodes.iter().try_for_each(Node::cache_files)?;
         // The second mix starts with warm keys, but its writes move them.
         let mixes = [("GET", 0, warm_up), ("80/20 GET/SET", 20, warm_up / 2)];
         for (name, set_percent, warm_up) in mixes {
-            let run = |bench: &Bench, strings: &mut Strings, time| {
+            let run = |bench: &Bench<'_>, strings: &mut Strings, time| {
                 let outcome = bench.drive(strings.mix(true, set_percent), clients, time)?;
                 // Otherwise the other deployment would compete with this one's checkpoint.
                 bench.settle()?;
@@ -241,7 +241,7 @@ fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
             run(ample, &mut ample_strings, warm_up.min(row_time / 2))?;
             // Until hot keys have moved together, the row would measure their moves.
             let requests = WARM_UP_READS * strings.keys.len() as u64 * HOT_KEYS_PERCENT / 100;
-            let repeats = set_percent == 0 && bench.product == Product::Cairn && !warm_up.is_zero();
+            let repeats = set_percent == 0 && options.kvrocks.is_none() && !warm_up.is_zero();
             let mut sent = 0.0;
             loop {
                 sent += run(bench, strings, warm_up)? * warm_up.as_secs_f64();
@@ -269,25 +269,25 @@ fn skewed_rows(bench: &Bench, strings: &mut Strings) -> Result<()> {
 
 /// Measures sequential reads with O_DIRECT, in requests as large as a large value.
 fn disk_mb_per_second(blocks: u64) -> Result<f64> {
-    let path = format!("{}/bandwidth", servers::setting("RIG_DIR")?);
+    let scratch = Scratch::new(Medium::File);
+    let path = scratch.path().join("bandwidth");
     let mut file = File::create(&path)?;
     for block in 0..blocks {
         file.write_all(&value("bandwidth", block as u32, LARGE_BYTES))?;
     }
     file.sync_all()?;
-    let (input, start) = (format!("if={path}"), Instant::now());
+    let (input, start) = (format!("if={}", path.display()), Instant::now());
     let args = [&input, "of=/dev/null", "bs=4M", "iflag=direct", "status=none"];
     if !Command::new("dd").args(args).status()?.success() {
         return fail("dd cannot read with O_DIRECT");
     }
     let seconds = start.elapsed().as_secs_f64();
-    fs::remove_file(path)?;
     Ok(blocks as f64 * LARGE_BYTES as f64 / 1e6 / seconds)
 }
 
 /// Lists and large values each get a third of the data size. Both are always loaded, because
 /// loading or reading one kind pushes the other out of the page cache.
-fn cold_rows(bench: &Bench, single_get: Option<Outcome>) -> Result<()> {
+fn cold_rows(bench: &Bench<'_>, single_get: Option<Outcome>) -> Result<()> {
     let options = bench.options;
     let job_bytes = LISTS_PER_PIPELINE * u64::from(LIST_MESSAGES) * SMALL_BYTES as u64;
     let list_jobs = (options.data_bytes / 3).div_ceil(job_bytes);
@@ -334,7 +334,7 @@ fn cold_rows(bench: &Bench, single_get: Option<Outcome>) -> Result<()> {
     Ok(())
 }
 
-fn all_rows(bench: &Bench) -> Result<()> {
+fn all_rows(bench: &Bench<'_>) -> Result<()> {
     let (options, clients) = (bench.options, bench.options.clients);
     let needs_strings = ["get", "set", "skew", "list"].iter().any(|name| options.has(name));
     let strings = (needs_strings || bench.is_cache).then(|| load_strings(bench)).transpose()?;
@@ -369,25 +369,21 @@ fn all_rows(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-fn with_bench(
-    options: &Options,
-    product: Product,
-    program: &Path,
-    body: impl FnOnce(&Bench) -> Result<()>,
-) -> Result<()> {
-    let is_cache = options.is_full && product == Product::Cairn;
+fn with_bench(options: &Options, body: impl FnOnce(&Bench<'_>) -> Result<()>) -> Result<()> {
+    let is_cache = options.is_full && options.kvrocks.is_none();
     // With free space, the limit is twice the strings, lists and large values together.
     let memory_bytes =
         if is_cache { options.data_bytes } else { (options.data_bytes * 10 / 3).max(64 * MB) };
-    servers::with_nodes(options, product, program, memory_bytes, |nodes| {
-        body(&Bench { options, product, program, nodes, is_cache, settled_bytes: 0.into() })
+    servers::with_nodes(options, memory_bytes, |nodes| {
+        body(&Bench { options, nodes, is_cache, settled_bytes: 0.into() })
     })
 }
 
-pub fn run(options: &Options, product: Product, program: &Path) -> Result<()> {
-    with_bench(options, product, program, |bench| {
+pub fn run(options: &Options) -> Result<()> {
+    with_bench(options, |bench| {
         println!(
-            "### {product:?}, {} node(s), {}: {} MB in {} MB of RAM, {}, seed {}\n",
+            "### {}, {} node(s), {}: {} MB in {} MB of RAM, {}, seed {}\n",
+            if options.kvrocks.is_some() { "Kvrocks" } else { "Cairn" },
             bench.nodes.len(),
             if bench.is_cache { "full cache" } else { "free space" },
             options.data_bytes / MB,

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::data::{Random, value};
-use crate::resp::{Reply, Request, request};
+use cairn_tests::resp::Reply;
+use cairn_tests::rng::Rng;
+
+use crate::data::value;
+use crate::replies::{NIL, Request, array, bulk, integer, ok, request};
 
 /// Each run of this many keys has the same mix of kinds, and starts with one large value.
 pub const KEYS_PER_LARGE: u64 = 2000;
@@ -100,7 +103,7 @@ impl Key {
     }
 
     /// Draws a command. `version` must be higher than any before it.
-    pub fn draw_op(&self, random: &mut Random, version: u32, now_ms: u64) -> Op {
+    pub fn draw_op(&self, random: &mut Rng, version: u32, now_ms: u64) -> Op {
         let slot = random.below(MAX_ITEMS as u64) as u32;
         let ttl_ms = 500 << random.below(10);
         let expires_at_ms = (self.kind == Kind::Expiring).then_some(now_ms + ttl_ms);
@@ -151,10 +154,10 @@ impl Key {
     }
 
     fn contents(&self, state: &State) -> Reply {
-        let payload = |version| Reply::Text(self.payload(version));
-        let number = |number: u32| Reply::Text(number.to_string().into());
+        let payload = |version| bulk(self.payload(version));
+        let number = |number: u32| bulk(number.to_string().into());
         let items = state.items.iter().copied();
-        Reply::Array(match self.kind {
+        array(match self.kind {
             Kind::List => items.map(|(_, version)| payload(version)).collect(),
             Kind::Hash => {
                 sort_fields(items.flat_map(|(slot, v)| [number(slot), payload(v)]).collect())
@@ -165,12 +168,12 @@ impl Key {
             }
             Kind::Stream => {
                 let entry = |(_, version)| {
-                    let fields = Reply::Array(vec![Reply::Text(b"body".into()), payload(version)]);
-                    Reply::Array(vec![Reply::Text(stream_id(version)), fields])
+                    let fields = array(vec![bulk(b"body".into()), payload(version)]);
+                    array(vec![bulk(stream_id(version)), fields])
                 };
                 items.map(entry).collect()
             }
-            _ => return state.items.first().map_or(Reply::Nil, |item| payload(item.1)),
+            _ => return state.items.first().map_or(NIL, |item| payload(item.1)),
         })
     }
 
@@ -181,18 +184,18 @@ impl Key {
         };
         match (op, self.kind) {
             (Op::Read, _) => self.contents(state),
-            (Op::Delete, _) => Reply::Integer((!std::mem::take(state).items.is_empty()).into()),
-            (Op::Remove { .. }, Kind::List) if state.items.is_empty() => Reply::Nil,
-            (Op::Remove { .. }, Kind::List) => Reply::Text(self.payload(state.items.remove(0).1)),
-            (Op::Remove { slot }, _) => Reply::Integer(remove(state, slot)),
+            (Op::Delete, _) => integer((!std::mem::take(state).items.is_empty()).into()),
+            (Op::Remove { .. }, Kind::List) if state.items.is_empty() => NIL,
+            (Op::Remove { .. }, Kind::List) => bulk(self.payload(state.items.remove(0).1)),
+            (Op::Remove { slot }, _) => integer(remove(state, slot)),
             (Op::Put { version, .. }, Kind::List) => {
                 state.items.push((0, version));
-                Reply::Integer(state.items.len() as i64)
+                integer(state.items.len() as i64)
             }
             (Op::Put { slot, version, .. }, Kind::Hash | Kind::SortedSet) => {
                 let removed = remove(state, slot);
                 state.items.push((slot, version));
-                Reply::Integer(1 - removed)
+                integer(1 - removed)
             }
             (Op::Put { version, .. }, Kind::Stream) => {
                 // A delayed XADD fails if a later one has overtaken it.
@@ -200,12 +203,12 @@ impl Key {
                     state.items.push((0, version));
                     state.items.drain(..state.items.len().saturating_sub(MAX_ITEMS));
                 }
-                Reply::Text(stream_id(version))
+                bulk(stream_id(version))
             }
             (Op::Put { version, expires_at_ms, .. }, kind) => {
                 let old =
                     std::mem::replace(state, State { items: vec![(0, version)], expires_at_ms });
-                if kind == Kind::Scripted { self.contents(&old) } else { Reply::ok() }
+                if kind == Kind::Scripted { self.contents(&old) } else { ok() }
             }
         }
     }
@@ -218,7 +221,7 @@ fn stream_id(version: u32) -> Vec<u8> {
 /// Sorts a reply to HGETALL, whose order is unspecified.
 fn sort_fields(items: Vec<Reply>) -> Vec<Reply> {
     let mut pairs: Vec<&[Reply]> = items.chunks(2).collect();
-    pairs.sort_by_cached_key(|pair| format!("{:?}", pair[0]));
+    pairs.sort();
     pairs.concat()
 }
 
@@ -286,7 +289,7 @@ impl Model {
         received_ms: u64,
     ) -> Result<(), String> {
         let reply = match reply {
-            Reply::Array(items) if key.kind == Kind::Hash => Reply::Array(sort_fields(items)),
+            Reply::List(_, Some(items)) if key.kind == Kind::Hash => array(sort_fields(items)),
             reply => reply,
         };
         self.add_unobserved_changes(key, received_ms);

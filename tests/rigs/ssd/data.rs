@@ -5,31 +5,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::next_random;
-use crate::resp::{Connection, Reply, Request, TIMEOUT};
-use crate::{fail, sys};
+use cairn_tests::resp::Conn;
+use cairn_tests::rng::Rng;
+
+use crate::replies::{Request, TIMEOUT, is_refusal};
+use crate::servers::Node;
+use crate::{fail, is_interrupted};
 
 pub const LOADERS: usize = 4;
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-pub struct Random(u64);
-
-impl Random {
-    /// Returns one of many independent sequences for `seed`.
-    pub fn new(mut seed: u64, sequence: u64) -> Random {
-        Random(next_random(&mut (next_random(&mut seed) ^ sequence)))
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        next_random(&mut self.0) % bound
-    }
+/// Returns one of many independent sequences for `seed`.
+pub fn random(seed: u64, sequence: u64) -> Rng {
+    Rng::new(Rng::new(Rng::new(seed).bits() ^ sequence).bits())
 }
 
 /// Returns incompressible words that depend only on the key and version.
 fn words(key: &str, version: u32) -> impl Iterator<Item = [u8; 8]> {
-    let mix = |state: u64, byte: u8| next_random(&mut (state ^ u64::from(byte)));
-    let mut state = key.bytes().fold(u64::from(version) << 8, mix);
-    std::iter::repeat_with(move || next_random(&mut state).to_le_bytes())
+    let mix = |state: u64, byte: u8| Rng::new(state ^ u64::from(byte)).bits();
+    let mut rng = Rng::new(key.bytes().fold(u64::from(version) << 8, mix));
+    std::iter::repeat_with(move || rng.bits().to_le_bytes())
 }
 
 pub fn value(key: &str, version: u32, len_bytes: usize) -> Vec<u8> {
@@ -55,7 +50,7 @@ pub fn scatter(rank: u64, count: u64) -> u64 {
 /// Runs the jobs `0..jobs` on `loaders` connections. A job is a series of pipelines. A refused
 /// command is retried after the rest of its pipeline, so a pipeline may write each key only once.
 pub fn load(
-    port: u16,
+    node: &Node,
     is_cache: bool,
     loaders: usize,
     jobs: u64,
@@ -63,10 +58,10 @@ pub fn load(
 ) -> Result<()> {
     let next_job = AtomicU64::new(0);
     let work = || {
-        let mut connection = Connection::open(port)?;
+        let mut connection = node.connect()?;
         loop {
             let job = next_job.fetch_add(1, Ordering::Relaxed);
-            if job >= jobs || sys::is_interrupted() {
+            if job >= jobs || is_interrupted() {
                 return Ok(());
             }
             for pipeline in pipelines(job) {
@@ -81,21 +76,17 @@ pub fn load(
     })
 }
 
-fn write_all(
-    connection: &mut Connection,
-    is_cache: bool,
-    mut pipeline: Vec<Request>,
-) -> Result<()> {
+fn write_all(connection: &mut Conn, is_cache: bool, mut pipeline: Vec<Request>) -> Result<()> {
     let start = Instant::now();
     loop {
-        connection.send(&pipeline.concat())?;
+        connection.send_raw(&pipeline.concat())?;
         let mut refused = Vec::new();
         for request in pipeline {
             match connection.receive()? {
-                reply if reply.is_refusal(is_cache) && start.elapsed() < TIMEOUT => {
+                reply if is_refusal(&reply, is_cache) && start.elapsed() < TIMEOUT => {
                     refused.push(request)
                 }
-                Reply::Error(text) => return fail(format!("while loading: {text}")),
+                reply if reply.is_error() => return fail(format!("while loading: {reply:?}")),
                 _ => {}
             }
         }

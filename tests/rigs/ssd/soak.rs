@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::io::Result;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::data::{self, Random};
-use crate::measure::percentile_ms;
+use cairn_load::Latencies;
+use cairn_tests::resp::Conn;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::measure::percentiles;
 use crate::model::{INITIAL_ITEMS, KEYS_PER_LARGE, Key, Model, Op};
 use crate::options::{MB, Options};
-use crate::resp::{self, Connection, Reply};
-use crate::servers::{self, Elections, Node, Product};
-use crate::{fail, sys};
+use crate::replies::{NIL, TIMEOUT, array, bulk, is_refusal};
+use crate::servers::{self, Elections, Node};
+use crate::{data, fail, is_interrupted};
 
 /// Each worker has its own keys, so each key's history is sequential.
 const WORKERS: u64 = 6;
@@ -31,14 +33,14 @@ fn now_ms() -> u64 {
 
 #[derive(Default)]
 struct Stats {
-    latencies: Vec<Duration>,
+    latencies: Latencies,
     reads: u64,
     empty_reads: u64,
     failures: u64,
     failures_without_fault: u64,
     elections: u64,
     elections_without_fault: u64,
-    restarts: Vec<Duration>,
+    restarts: Latencies,
     peak_anonymous_bytes: u64,
     violations: u64,
     /// When the last fault ended; `None` during one. The cluster's start counts as a fault.
@@ -56,7 +58,7 @@ struct Soak<'a> {
 
 impl Soak<'_> {
     fn stats(&self) -> MutexGuard<'_, Stats> {
-        self.stats.lock().expect("no panic")
+        self.stats.lock()
     }
 
     fn say(&self, text: &str) {
@@ -72,7 +74,7 @@ impl Soak<'_> {
     }
 
     fn is_stopping(&self) -> bool {
-        sys::is_interrupted() || self.is_aborted.load(Ordering::Relaxed)
+        is_interrupted() || self.is_aborted.load(Ordering::Relaxed)
     }
 
     /// Records the error of a step that the run cannot continue without.
@@ -101,7 +103,7 @@ impl Soak<'_> {
         let jobs = WORKERS * self.keys_per_worker / KEYS_PER_JOB;
         // Deep pipelines can stall an unoptimized build for long enough to cause elections.
         let loaders = if self.options.is_short { 1 } else { data::LOADERS };
-        data::load(self.nodes[0].port, self.options.is_full, loaders, jobs, |job| {
+        data::load(&self.nodes[0], self.options.is_full, loaders, jobs, |job| {
             let mut pipelines = vec![Vec::new(); INITIAL_ITEMS as usize];
             for offset in 0..KEYS_PER_JOB {
                 let key = Key::new(job % WORKERS, job / WORKERS * KEYS_PER_JOB + offset);
@@ -116,25 +118,24 @@ impl Soak<'_> {
     /// Kills a node, restarts it, and times its first right GET of a value written just before.
     fn kill_and_restart(&self, node: &Node, round: u32) -> Result<()> {
         let value = data::value("probe", round, 1000);
-        servers::write_key(node.port, "probe", &value)?;
+        node.write_key("probe", &value)?;
         let role = node.info("raft_role")?.concat();
         self.stats().healthy_since = None;
-        node.kill()?;
+        let options = node.kill()?;
         self.sleep_until(Instant::now() + self.options.down_time);
-        let start = Instant::now();
-        node.start()?;
-        let get = || match resp::call(node.port, &[b"GET", b"probe"])? {
-            reply if reply.is_refusal(false) => fail(format!("{reply:?}")),
+        node.restart(&options)?;
+        let get = || match node.call(&[b"GET", b"probe"])? {
+            reply if is_refusal(&reply, false) => fail(format!("{reply:?}")),
             reply => Ok(reply),
         };
         let reply = servers::retry("GET after a restart", Duration::from_millis(2), get)?;
-        let time = start.elapsed();
+        let time = node.age()?;
         self.stats().healthy_since = Some(Instant::now());
-        self.stats().restarts.push(time);
-        let text = format!("port {} ({role}) restarted in {} ms", node.port, time.as_millis());
-        if reply != Reply::Text(value) && !(self.options.is_full && reply == Reply::Nil) {
+        self.stats().restarts.record(time);
+        let text = format!("{} ({role}) restarted in {} ms", node.address, time.as_millis());
+        if reply != bulk(value) && !(self.options.is_full && reply == NIL) {
             self.violation(&format!("{text}, and returned {reply:?} for the probe key"));
-        } else if time > self.options.restart_limit && !self.options.is_short {
+        } else if time.as_millis() > self.options.restart_limit_ms && !self.options.is_short {
             self.violation(&text);
         } else {
             self.say(&text);
@@ -143,7 +144,7 @@ impl Soak<'_> {
     }
 
     fn inject_faults(&self, end: Instant) -> Result<()> {
-        let mut random = Random::new(self.options.seed, WORKERS);
+        let mut random = data::random(self.options.seed, WORKERS);
         let mut next = Instant::now();
         for round in 0.. {
             next += self.options.kill_every;
@@ -162,7 +163,7 @@ impl Soak<'_> {
         let mut next_progress = self.start + PROGRESS_INTERVAL;
         while !is_done.load(Ordering::Relaxed) {
             sleep(POLL_INTERVAL);
-            for line in elections.poll()? {
+            for line in elections.poll() {
                 self.stats().elections += 1;
                 if !self.is_after_fault() {
                     self.stats().elections_without_fault += 1;
@@ -174,7 +175,7 @@ impl Soak<'_> {
             }
             for node in self.nodes {
                 if node.oom_kills()? > 0 {
-                    return fail(format!("the server on port {} was OOM-killed", node.port));
+                    return fail(format!("the server on {} was OOM-killed", node.address));
                 }
                 // The lock keeps a kill from starting between the two checks.
                 let mut stats = self.stats();
@@ -198,12 +199,12 @@ impl Soak<'_> {
             "{} replies verified, {} of {} reads empty; {} commands failed ({} without a fault); \
              {} restarts; {} elections ({} without a fault); peak anonymous memory {} MB; \
              {} violations",
-            stats.latencies.len(),
+            stats.latencies.count(),
             stats.empty_reads,
             stats.reads,
             stats.failures,
             stats.failures_without_fault,
-            stats.restarts.len(),
+            stats.restarts.count(),
             stats.elections,
             stats.elections_without_fault,
             stats.peak_anonymous_bytes / MB,
@@ -232,21 +233,20 @@ impl Soak<'_> {
     }
 
     fn summarize(&self) -> Result<()> {
-        let ending = if sys::is_interrupted() { "interrupted" } else { "finished" };
+        let ending = if is_interrupted() { "interrupted" } else { "finished" };
         self.say(&format!("{ending}, seed {}: {}", self.options.seed, self.progress()));
-        let mut stats = std::mem::take(&mut *self.stats());
-        for (what, times) in [("command", &mut stats.latencies), ("restart", &mut stats.restarts)] {
-            times.sort_unstable();
-            if !times.is_empty() {
-                let [p50, p99, max] = [50, 99, 100].map(|percent| percentile_ms(times, percent));
-                println!("{what} time: p50 {p50:.1}, p99 {p99:.1}, max {max:.1} ms");
-            }
+        let stats = std::mem::take(&mut *self.stats());
+        for (what, times) in [("command", &stats.latencies), ("restart", &stats.restarts)] {
+            println!(
+                "{what} time, p50 / p99 / max: {} ms",
+                percentiles(times, &[50.0, 99.0, 100.0])
+            );
         }
         let oom_kills = self.nodes.iter().map(Node::oom_kills).sum::<Result<u64>>()?;
         println!("OOM kills: {oom_kills}");
         servers::print_disk_info(self.nodes);
         match stats.violations.max(oom_kills) {
-            0 if stats.latencies.is_empty() => fail("no reply was verified"),
+            0 if stats.latencies.count() == 0 => fail("no reply was verified"),
             0 => Ok(()),
             count => fail(format!("{count} violations with seed {}", self.options.seed)),
         }
@@ -258,7 +258,7 @@ struct Worker<'a> {
     id: u64,
     /// By key index. Keys that are absent have not been used since loading.
     models: BTreeMap<u64, Model>,
-    connection: Option<Connection>,
+    connection: Option<Conn>,
     node: usize,
     commands: u32,
 }
@@ -277,13 +277,13 @@ impl<'a> Worker<'a> {
 
     /// Moves from node to node, so that values are read from other replicas than they were
     /// written through.
-    fn connect(&mut self) -> Option<&mut Connection> {
+    fn connect(&mut self) -> Option<&mut Conn> {
         self.commands += 1;
         if self.connection.is_none() || self.commands % COMMANDS_PER_CONNECTION == 0 {
             let nodes = self.soak.nodes;
             self.connection = nodes.iter().find_map(|_| {
                 self.node = (self.node + 1) % nodes.len();
-                Connection::open(nodes[self.node].port).ok()
+                nodes[self.node].connect().ok()
             });
         }
         self.connection.as_mut()
@@ -295,11 +295,11 @@ impl<'a> Worker<'a> {
         let Some(connection) = self.connect() else { return false };
         let request = key.request(op);
         let (start, sent_ms) = (Instant::now(), now_ms());
-        let reply = connection.call(&request);
+        let reply = connection.send_raw(&request).and_then(|()| connection.receive());
         let latency = start.elapsed();
         let model = self.models.entry(index).or_insert_with(|| Model::loaded(key, is_cache));
         let reply = match reply {
-            Ok(reply) if !reply.is_refusal(is_cache) => reply,
+            Ok(reply) if !is_refusal(&reply, is_cache) => reply,
             failure => {
                 model.record_unknown(op, now_ms());
                 self.connection = None;
@@ -316,13 +316,12 @@ impl<'a> Worker<'a> {
         if model.is_violated() {
             return true;
         }
-        let is_empty = reply == Reply::Nil || reply == Reply::Array(Vec::new());
+        let is_empty = reply == NIL || reply == array(Vec::new());
         if let Err(mismatch) = model.record(key, op, reply, sent_ms, now_ms()) {
-            let port = soak.nodes[self.node].port;
-            soak.violation(&format!("port {port}: {mismatch}"));
+            soak.violation(&format!("{}: {mismatch}", soak.nodes[self.node].address));
         }
         let mut stats = soak.stats();
-        stats.latencies.push(latency);
+        stats.latencies.record(latency);
         stats.reads += u64::from(op == Op::Read);
         stats.empty_reads += u64::from(op == Op::Read && is_empty);
         true
@@ -330,7 +329,7 @@ impl<'a> Worker<'a> {
 
     fn run(&mut self, end: Instant) {
         let Soak { options, keys_per_worker: keys, .. } = *self.soak;
-        let mut random = Random::new(options.seed, self.id);
+        let mut random = data::random(options.seed, self.id);
         let interval = Duration::from_secs(WORKERS) / options.ops_per_second;
         let mut next = Instant::now();
         let mut written = Vec::new();
@@ -367,7 +366,7 @@ impl<'a> Worker<'a> {
             if seen.insert(index) {
                 is_available = self.execute(index, &Key::new(self.id, index), Op::Read);
             }
-            if Instant::now() >= end && (is_available || Instant::now() >= end + resp::TIMEOUT) {
+            if Instant::now() >= end && (is_available || Instant::now() >= end + TIMEOUT) {
                 break;
             }
         }
@@ -378,8 +377,6 @@ impl<'a> Worker<'a> {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    sys::catch_interrupts();
-    let program = options.cairn.as_deref().expect("checked with the options");
     let (mut keys_per_worker, mut bytes) = (0, 0);
     while bytes * WORKERS < options.data_bytes || keys_per_worker % KEYS_PER_JOB != 0 {
         bytes += Key::new(0, keys_per_worker).initial_bytes();
@@ -402,7 +399,7 @@ pub fn run(options: &Options) -> Result<()> {
         options.ops_per_second,
         options.soak_time.as_secs()
     );
-    servers::with_nodes(options, Product::Cairn, program, memory_bytes, |nodes| {
+    servers::with_nodes(options, memory_bytes, |nodes| {
         let start = Instant::now();
         let stats = Mutex::new(Stats { healthy_since: Some(start), ..Stats::default() });
         let [is_aborted, is_done] = [false; 2].map(AtomicBool::new);
