@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::node::{Node, NodeOptions};
+use crate::node::{Node, NodeOptions, is_healthy};
 use crate::pool_inspection;
 use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::process;
@@ -160,6 +160,15 @@ impl Cluster {
     /// Returns the client addresses of the running nodes.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().flatten().map(Node::address).collect()
+    }
+
+    /// Waits until `cairn health --ready` succeeds for all running nodes.
+    #[track_caller]
+    pub fn await_ready(&self) {
+        for node in self.nodes.iter().flatten() {
+            let is_ready = || is_healthy(node.address(), &["--ready"]);
+            assert!(process::eventually(6 * TIMEOUT, is_ready), "{}", node.log());
+        }
     }
 
     /// Waits for a leader and returns its index.

@@ -4,7 +4,8 @@
 //!   (temporary directories), [`mount`] (private file systems), [`external_programs`] (optional programs),
 //!   [`certificate_authority`] (certificates), [`ports`] (ports that stay reserved across restarts),
 //!   [`wall_clock`] (clock skew).
-//! - Servers: [`node`] (a `cairn` process), [`redis_process`] (a Redis or Valkey process), [`balancer`] (a
+//! - Servers: [`node`] (a `cairn` process), [`tool`] (its subcommands),
+//!   [`redis_process`] (a Redis or Valkey process), [`balancer`] (a
 //!   load balancer), [`pool_inspection`] (the data of stopped nodes).
 //! - Clients: [`resp`] (blocking, and independent of Cairn's codec so that it can check it),
 //!   [`http`] (the console port), [`browser`] (rendered pages).
@@ -47,6 +48,7 @@ pub mod rig;
 pub mod rng;
 pub mod scratch;
 pub mod soak;
+pub mod tool;
 pub mod transactions;
 pub mod unix_client;
 pub mod wall_clock;

@@ -14,6 +14,7 @@ use crate::node_log::{Fault, NodeLog};
 use crate::process;
 use crate::resp::Conn;
 use crate::scratch::{Medium, Scratch};
+use crate::tool;
 
 /// Timeout for a node to start, stop or refuse to start.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,11 +32,7 @@ pub fn binary() -> &'static Path {
 /// Whether `cairn health` with these flags succeeds for `address`.
 pub fn is_healthy(address: SocketAddr, flags: &[&str]) -> bool {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
-    let asked = Command::new(binary())
-        .args(["health", "--host", &host, "--port", &port])
-        .args(flags)
-        .output();
-    asked.expect("cairn health runs").status.success()
+    tool::run(&[&["health", "--host", &host, "--port", &port], flags].concat()).is_ok()
 }
 
 /// Starts a standalone node without a password, on which tenants can be created. Its in-memory

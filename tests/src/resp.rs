@@ -199,6 +199,15 @@ impl<S: Read + Write> Conn<S> {
         self.receive()
     }
 
+    /// Sends the words of `line`, and returns the reply, which may be an error.
+    #[track_caller]
+    pub fn say(&mut self, line: &str) -> Reply {
+        match self.call(&Vec::from_iter(line.split(' '))) {
+            Ok(reply) => reply,
+            Err(error) => panic!("no reply to `{line:.200}`: {error}"),
+        }
+    }
+
     /// Sends a pipeline and returns its replies.
     pub fn call_all<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> io::Result<Vec<Reply>> {
         requests.iter().for_each(|args| self.queue(args));

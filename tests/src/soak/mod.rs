@@ -8,18 +8,18 @@
 mod model;
 pub mod writer;
 
-use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use model::Model;
 use writer::{Candidates, Controls, Writer};
 
-use crate::node::{Node, NodeOptions, binary};
+use crate::node::{Node, NodeOptions};
 use crate::process;
 use crate::resp::Conn;
 use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch, disk_bytes};
+use crate::tool;
 
 const WRITERS: u64 = 4;
 /// Maximum number of snapshots at a time.
@@ -391,11 +391,8 @@ impl Soak {
     fn check_directory(&self, node: Node) {
         let (_, status) = node.stop();
         assert!(status.success(), "seed {}: {status}", self.seed);
-        let mut check = Command::new(binary());
-        check.args(["check", "--deep", "--dir"]).arg(self.scratch.path());
-        let output = check.output().expect("the cairn binary can be run");
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "seed {}: cairn check: {said}", self.seed);
+        let checked = tool::check_deep(self.scratch.path());
+        assert!(checked.is_ok(), "seed {}: cairn check: {}", self.seed, checked.said());
     }
 }
 

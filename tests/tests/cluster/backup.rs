@@ -3,24 +3,22 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, SECRET, call_ok};
-use cairn_tests::node::{NodeOptions, binary};
+use cairn_tests::node::NodeOptions;
 use cairn_tests::point_in_time::{Writers, assert_point_in_time};
 use cairn_tests::ports::{self, PEER_PORT_OFFSET};
 use cairn_tests::process;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 use crate::identity::voters;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn cairn(args: &[&str]) -> String {
-    let output = Command::new(binary()).args(args).env_clear().output().expect("it can be run");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+    tool::run(args).assert_ok()
 }
 
 fn text(path: &Path) -> &str {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, call_retrying, layout, open};
 use cairn_tests::node::NodeOptions;
+use cairn_tests::process::SetOnDrop;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rig::faults::interrupted_operations::{CoordinatorFault, Operation, interrupt};
@@ -274,7 +275,7 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
                 }
                 count
             });
-            let stop = StopOnDrop(&is_over);
+            let stop = SetOnDrop(&is_over);
             call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
             // The newest shard has been assigned slots, but their migration is not finished.
             let is_moving = || {
@@ -297,13 +298,4 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
         );
     }
     assert!(while_moving > 0, "no flush met a migration");
-}
-
-/// Stops the writer on drop, even if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }

@@ -5,9 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
-use cairn_tests::node::{Node, binary, is_healthy};
+use cairn_tests::node::Node;
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Several election timeouts.
@@ -35,12 +36,6 @@ fn put_back(cluster: &mut Cluster, at: usize, copy: &Path) {
     cp(copy, cluster.options(at).dir());
 }
 
-fn await_ready(cluster: &Cluster) {
-    for node in cluster.nodes.iter().flatten() {
-        assert!(eventually(TIMEOUT, || is_healthy(node.address(), &["--ready"])), "{}", node.log());
-    }
-}
-
 fn assert_no_leader(cluster: &Cluster) {
     let leads = |node: &Node| node.info("role") == "master";
     assert!(!eventually(ELECTIONS, || cluster.nodes.iter().flatten().any(leads)));
@@ -56,10 +51,10 @@ fn call(cluster: &Cluster, at: usize, command: &str) -> String {
 fn an_older_copy_does_not_outvote_an_acknowledged_write() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    await_ready(&cluster);
+    cluster.await_ready();
     call(&cluster, 0, "SET key old");
     let copy = take_copy(&mut cluster, 1);
-    await_ready(&cluster);
+    cluster.await_ready();
     cluster.stop(2);
     call(&cluster, 0, "SET key new");
     cluster.kill9(0);
@@ -73,7 +68,7 @@ fn an_older_copy_does_not_outvote_an_acknowledged_write() {
 
     cluster.up(0);
     assert_eq!(call(&cluster, 1, "GET key"), "new");
-    await_ready(&cluster);
+    cluster.await_ready();
     cluster.kill9(0);
     assert_eq!(call(&cluster, 2, "SET key newest"), "OK", "the former copy votes");
 }
@@ -85,7 +80,7 @@ fn an_older_copy_does_not_outvote_an_acknowledged_write() {
 fn a_running_leader_catches_up_a_reverted_member() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    await_ready(&cluster);
+    cluster.await_ready();
     let at = (cluster.leader() + 1) % 3;
     let copy = take_copy(&mut cluster, at);
     for is_detected in [true, false] {
@@ -98,7 +93,7 @@ fn a_running_leader_catches_up_a_reverted_member() {
             std::fs::remove_file(cluster.options(at).dir().join("log/stamp")).expect("removed");
         }
         cluster.up(at);
-        await_ready(&cluster);
+        cluster.await_ready();
     }
     cluster.assert_equal();
 }
@@ -112,10 +107,10 @@ fn one_command_accepts_a_majority_of_copies_and_the_newest_data_wins() {
     plan.set("shards", "2");
     let mut cluster = plan.started();
     await_sharded(cluster.node(0).address(), 2, TIMEOUT);
-    await_ready(&cluster);
+    cluster.await_ready();
     let older = [0, 1].map(|at| {
         let copy = take_copy(&mut cluster, at);
-        await_ready(&cluster);
+        cluster.await_ready();
         copy
     });
     // One key in each data shard.
@@ -134,10 +129,7 @@ fn one_command_accepts_a_majority_of_copies_and_the_newest_data_wins() {
     assert!(cluster.node(0).info("unready").contains("accept-copies"));
 
     let port = cluster.node(0).address().port().to_string();
-    let output =
-        Command::new(binary()).args(["cluster", "accept-copies", "--port", &port]).output();
-    let output = output.expect("it runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    await_ready(&cluster);
+    tool::run(&["cluster", "accept-copies", "--port", &port]).assert_ok();
+    cluster.await_ready();
     assert_eq!([call(&cluster, 0, "GET foo"), call(&cluster, 0, "GET bar")], ["new"; 2]);
 }

@@ -97,7 +97,8 @@ fn locks_are_released_after_the_coordinating_node_is_killed() {
     process::signal(stuck.cluster.node(stuck.decider).pid(), "CONT");
     let values = stuck.await_release();
     assert!(values == ["old"; 2] || values == ["new"; 2], "{values:?}");
-    assert!(stuck.cluster.node(stuck.participant).number("recovered_transactions") > 0);
+    let participant = stuck.cluster.node(stuck.participant);
+    assert!(eventually(TIMEOUT, || participant.number("recovered_transactions") > 0));
 }
 
 #[test]

@@ -13,11 +13,6 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn call(conn: &mut Conn, command: &str) -> Reply {
-    let words: Vec<&str> = command.split(' ').collect();
-    conn.call(&words).unwrap_or_else(|error| panic!("{command}: {error}"))
-}
-
 #[test]
 fn unwatched_keys_abort_nothing() {
     let scratch = Scratch::new(Medium::Memory);
@@ -36,43 +31,43 @@ fn unwatched_keys_abort_nothing() {
     let transactions: [&[&str]; 3] = [&["GET a"], &["PING", "SET b 1"], &["SET b 2", "GET a"]];
     for ending in endings {
         for transaction in transactions {
-            call(&mut conn, "WATCH k");
-            ending.iter().for_each(|command| drop(call(&mut conn, command)));
+            conn.say("WATCH k");
+            ending.iter().for_each(|command| drop(conn.say(command)));
             call_ok(addresses[follower], &["INCR", "k"]);
-            call(&mut conn, "MULTI");
-            transaction.iter().for_each(|command| drop(call(&mut conn, command)));
-            let reply = call(&mut conn, "EXEC");
+            conn.say("MULTI");
+            transaction.iter().for_each(|command| drop(conn.say(command)));
+            let reply = conn.say("EXEC");
             assert_eq!(reply.items().len(), transaction.len(), "{ending:?}: {reply:?}");
         }
     }
     // A change to a key that is still watched does abort the transaction.
     for transaction in transactions {
-        call(&mut conn, "WATCH k");
+        conn.say("WATCH k");
         call_ok(addresses[follower], &["INCR", "k"]);
-        call(&mut conn, "MULTI");
-        transaction.iter().for_each(|command| drop(call(&mut conn, command)));
-        assert!(call(&mut conn, "EXEC").is_null(), "{transaction:?}");
+        conn.say("MULTI");
+        transaction.iter().for_each(|command| drop(conn.say(command)));
+        assert!(conn.say("EXEC").is_null(), "{transaction:?}");
     }
 
     // The leader drops watches after EXEC, UNWATCH, a disconnect or a node crash.
     let kept = |cluster: &Cluster| cluster.node(leader).info("watching_clients_of_peers");
     let is_gone = |cluster: &Cluster| process::eventually(TIMEOUT, || kept(cluster) == "0");
     assert!(is_gone(&cluster), "{}", kept(&cluster));
-    call(&mut conn, "WATCH k a");
+    conn.say("WATCH k a");
     assert_eq!(kept(&cluster), "1");
-    call(&mut conn, "UNWATCH");
+    conn.say("UNWATCH");
     assert!(is_gone(&cluster), "{}", kept(&cluster));
-    call(&mut conn, "WATCH k");
+    conn.say("WATCH k");
     drop(conn);
     assert!(is_gone(&cluster), "{}", kept(&cluster));
     let mut left = open(addresses[follower], TIMEOUT).expect("a connection");
-    call(&mut left, "WATCH k");
+    left.say("WATCH k");
     cluster.kill9(follower);
     cluster.up(follower);
     if cluster.leader() == leader {
         let mut conn = open(addresses[follower], TIMEOUT).expect("a connection");
         call_ok(addresses[follower], &["GET", "a"]);
-        call(&mut conn, "WATCH a");
+        conn.say("WATCH a");
         assert_eq!(kept(&cluster), "1", "that of the node's former life is gone");
     }
 }
@@ -87,9 +82,9 @@ fn watch_does_not_wait_for_a_leader_that_is_gone() {
     let address = cluster.node((leader + 1) % 3).address();
     call_ok(address, &["SET", "k", "1"]);
     let mut conns = [(); 2].map(|()| open(address, TIMEOUT).expect("a connection"));
-    call(&mut conns[1], "WATCH k");
+    conns[1].say("WATCH k");
     process::pause(cluster.node(leader).pid());
-    call(&mut conns[1], "UNWATCH");
+    conns[1].say("UNWATCH");
     let since = Instant::now();
     for conn in &mut conns {
         conn.queue(&["WATCH", "k"]);
@@ -114,19 +109,19 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
     cluster.kill9((leader + 2) % 3);
     // Use a failing read to wait until the node has given up on its leader. A write sent before
     // then would wait 30 seconds with an unknown outcome.
-    assert!(call(&mut cluster.node(left).connect(), "GET key").is_error());
+    assert!(cluster.node(left).connect().say("GET key").is_error());
     // A request sent to a leader that just died may have been executed, so the connection is
     // closed.
     let (mut conn, reply) = (0..10)
         .find_map(|_| {
             let mut conn = open(address, TIMEOUT).expect("a connection");
-            call(&mut conn, "MULTI");
+            conn.say("MULTI");
             let reply = conn.call(&["EXEC"]).ok()?;
             Some((conn, reply))
         })
         .expect("answered");
     assert!(!reply.is_null(), "{reply:?}");
-    assert_eq!(call(&mut conn, "PING").text(), "PONG");
+    assert_eq!(conn.say("PING").text(), "PONG");
     assert!(reply.text().starts_with("CLUSTERDOWN"), "{reply:?}");
 }
 
@@ -139,12 +134,12 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
     for address in cluster.addresses() {
         let mut conn = open(address, Duration::from_secs(10)).expect("a connection");
         for _ in 0..20 {
-            call(&mut conn, "INCR counted");
-            assert_eq!(call(&mut conn, "WAIT 2 0").int(), Some(2));
-            assert_eq!(call(&mut conn, "WAITAOF 1 2 0").items()[1].int(), Some(2));
+            conn.say("INCR counted");
+            assert_eq!(conn.say("WAIT 2 0").int(), Some(2));
+            assert_eq!(conn.say("WAITAOF 1 2 0").items()[1].int(), Some(2));
         }
         let since = Instant::now();
-        assert_eq!(call(&mut conn, "WAIT 3 100").int(), Some(2));
+        assert_eq!(conn.say("WAIT 3 100").int(), Some(2));
         assert!(since.elapsed() >= Duration::from_millis(100));
         // Earlier commands in the pipeline are answered while WAIT blocks.
         let since = Instant::now();
@@ -157,9 +152,9 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
     }
     // A client blocked in WAIT is exempt from the idle `timeout`.
     let mut patient = open(cluster.node(leader).address(), TIMEOUT).expect("a connection");
-    call(&mut patient, "CONFIG SET timeout 1");
-    assert_eq!(call(&mut patient, "WAIT 3 3500").int(), Some(2));
-    call(&mut patient, "CONFIG SET timeout 0");
+    patient.say("CONFIG SET timeout 1");
+    assert_eq!(patient.say("WAIT 3 3500").int(), Some(2));
+    patient.say("CONFIG SET timeout 0");
     drop(patient);
     // An unbounded WAIT ends when its client disconnects, and does not delay shutdown.
     let clients =
@@ -212,8 +207,8 @@ fn wait_does_not_wait_for_later_writes() {
         let mut conn = open(leader, TIMEOUT).expect("a connection");
         let mut fell_short = 0;
         for _ in 0..30 {
-            call(&mut conn, "INCR counted");
-            fell_short += u32::from(call(&mut conn, "WAIT 2 300").int() != Some(2));
+            conn.say("INCR counted");
+            fell_short += u32::from(conn.say("WAIT 2 300").int() != Some(2));
         }
         stop.store(true, Ordering::Relaxed);
         assert_eq!(fell_short, 0, "of 30");
@@ -305,7 +300,7 @@ fn a_delete_of_very_many_names_is_answered_through_any_node() {
             std::iter::once(command).chain(names.iter().map(String::as_str)).collect();
         let deleted = conn.call(&words).unwrap_or_else(|error| panic!("{command}: {error}"));
         assert_eq!(deleted, Reply::Line(b':', there.count().to_string().into()), "{command}");
-        assert_eq!(call(&mut conn, "DBSIZE"), Reply::Line(b':', b"0".to_vec()));
+        assert_eq!(conn.say("DBSIZE"), Reply::Line(b':', b"0".to_vec()));
     }
 }
 
@@ -421,7 +416,7 @@ fn slow_through_a_follower(mut plan: Cluster) -> (Cluster, usize, TcpStream, Vec
     let mut first = [0; 4];
     slow.read_exact(&mut first).expect("the reply to the write");
     assert_eq!(&first, b":1\r\n");
-    assert_eq!(call(&mut conn, "SET long short").text(), "OK");
+    assert_eq!(conn.say("SET long short").text(), "OK");
     (cluster, leader, slow, long)
 }
 
@@ -479,7 +474,7 @@ fn a_read_too_large_to_forward_is_refused_at_once() {
     let reply = conn.call(&words).expect("answered");
     assert!(reply.is_error() && !reply.text().contains("CLUSTERDOWN"), "{}", reply.text().len());
     process::assert_in_time(since.elapsed(), Duration::from_secs(8));
-    assert_eq!(call(&mut conn, "PING").text(), "PONG");
+    assert_eq!(conn.say("PING").text(), "PONG");
 }
 
 /// Statistics of a pipelining client.
@@ -566,7 +561,7 @@ fn a_rolling_restart_fails_no_pipeline() {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             // Stop the clients even on a panic.
-            let _stop = super::Stop(&stop);
+            let _stop = process::SetOnDrop(&stop);
             let clients: Vec<_> = (0..CLIENTS)
                 .map(|id| {
                     let (plan, addresses) = match id {
@@ -606,14 +601,14 @@ fn reads_after_watch_are_never_stale() {
     let leader = cluster.leader();
     let mut writer = open(cluster.node(leader).address(), TIMEOUT).expect("opens");
     let mut reader = open(cluster.node((leader + 1) % 3).address(), TIMEOUT).expect("opens");
-    assert_eq!(call(&mut reader, "READONLY").text(), "OK");
+    assert_eq!(reader.say("READONLY").text(), "OK");
     for n in 0..300 {
-        assert_eq!(call(&mut writer, &format!("SET k {n}")).text(), "OK");
-        assert_eq!(call(&mut reader, "WATCH k").text(), "OK");
-        assert_eq!(call(&mut reader, "GET k").text(), n.to_string());
-        assert_eq!(call(&mut reader, "MULTI").text(), "OK");
-        assert_eq!(call(&mut reader, "GET k").text(), "QUEUED");
-        assert_eq!(call(&mut reader, "EXEC").items()[0].text(), n.to_string());
+        assert_eq!(writer.say(&format!("SET k {n}")).text(), "OK");
+        assert_eq!(reader.say("WATCH k").text(), "OK");
+        assert_eq!(reader.say("GET k").text(), n.to_string());
+        assert_eq!(reader.say("MULTI").text(), "OK");
+        assert_eq!(reader.say("GET k").text(), "QUEUED");
+        assert_eq!(reader.say("EXEC").items()[0].text(), n.to_string());
     }
 }
 
@@ -625,12 +620,12 @@ fn multi_shard_reads_after_watch_are_never_stale() {
     call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_sharded(cluster.node(0).address(), 3, TIMEOUT);
     let [mut writer, mut reader] = [0, 1].map(|at| cluster.node(at).connect());
-    assert_eq!(call(&mut reader, "READONLY").text(), "OK");
-    assert_eq!(call(&mut reader, "WATCH a").text(), "OK");
+    assert_eq!(reader.say("READONLY").text(), "OK");
+    assert_eq!(reader.say("WATCH a").text(), "OK");
     for n in 0..150 {
         let key = ["a", "b", "c"][n % 3];
-        assert_eq!(call(&mut writer, &format!("SET {key} {n}")).text(), "OK");
-        assert_eq!(call(&mut reader, "MGET a b c").items()[n % 3].text(), n.to_string());
+        assert_eq!(writer.say(&format!("SET {key} {n}")).text(), "OK");
+        assert_eq!(reader.say("MGET a b c").items()[n % 3].text(), n.to_string());
     }
 }
 
@@ -643,14 +638,14 @@ fn failover_transfers_leadership() {
     let addresses = cluster.addresses();
     let next = (leader + 1) % 3;
     let mut conn = open(addresses[next], TIMEOUT).expect("a connection");
-    let refusal = call(&mut conn, "FAILOVER").text();
+    let refusal = conn.say("FAILOVER").text();
     assert_eq!(refusal, "ERR FAILOVER is not valid when server is a replica.");
-    assert!(call(&mut conn, "REPLICAOF NO ONE").text().contains("FAILOVER"));
+    assert!(conn.say("REPLICAOF NO ONE").text().contains("FAILOVER"));
     let command = format!("FAILOVER TO 127.0.0.1 {}", addresses[next].port());
     let start = Instant::now();
     loop {
         let mut conn = open(addresses[leader], TIMEOUT).expect("a connection");
-        let reply = call(&mut conn, &command);
+        let reply = conn.say(&command);
         if !reply.is_error() {
             break;
         }

@@ -2,15 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{binary, is_healthy};
+use cairn_tests::node::is_healthy;
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DISCARDED: &str = "to make space for a full sync";
@@ -124,13 +124,9 @@ fn a_member_without_a_pool_restarts_votes_and_serves_no_empty_reads() {
     assert_eq!(scene.stale_length(TIMEOUT), Some(VALUE_BYTES as i64));
     scene.cluster.kill9(0);
     let dir = scene._dirs.1.at().join("data");
-    for tool in ["check", "repair"] {
-        let output =
-            Command::new(binary()).args([tool, "--dir"]).arg(&dir).output().expect("it runs");
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains("is a placeholder"),
-            "{tool}: {output:?}"
-        );
+    for name in ["check", "repair"] {
+        let ran = tool::run_on(&[name], &dir);
+        assert!(ran.stdout.contains("is a placeholder"), "{name}: {ran:?}");
     }
     scene.cluster.up(0);
     assert_eq!(scene.stale_length(TIMEOUT), Some(VALUE_BYTES as i64));

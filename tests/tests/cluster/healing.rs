@@ -4,16 +4,15 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{NodeOptions, binary, is_healthy};
+use cairn_tests::node::{NodeOptions, is_healthy};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 use cairn_tests::{artifacts, http, pool_inspection};
 use serde_json::Value;
 
@@ -150,9 +149,7 @@ fn a_node_dies_just_after_resharding_starts() {
     // A shard briefly counts as down during a leadership transfer.
     assert!(eventually(TIMEOUT, || cluster.node(leader).info("shards_short_of_replicas") == "3"));
     let (port, to) = (address.port().to_string(), scratch.path());
-    let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();
-    let backup = backup.expect("cairn backup runs");
-    assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
+    tool::Ran::of(tool::command(&["backup", "--port", &port, "--to"]).arg(to)).assert_ok();
 
     cluster.up(victim);
     await_fully_replicated(&cluster, leader);
@@ -197,24 +194,6 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     take_all("spread");
 }
 
-/// Freezes a file system, blocking its writes until dropped.
-struct Frozen<'a>(&'a Path);
-
-impl<'a> Frozen<'a> {
-    fn new(at: &'a Path) -> Frozen<'a> {
-        let frozen = Command::new("fsfreeze").arg("--freeze").arg(at).status();
-        assert!(frozen.expect("fsfreeze runs").success());
-        Frozen(at)
-    }
-}
-
-impl Drop for Frozen<'_> {
-    fn drop(&mut self) {
-        // Ignore errors: the test may already be panicking.
-        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status();
-    }
-}
-
 // Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[needs(mount, ext4)]
 #[test]
@@ -229,7 +208,7 @@ fn a_node_whose_writes_wait_for_long_is_not_ready() {
     let ready = || http::get(node.console(), "/ready", &[]).expect("answered").status;
     assert_eq!(ready(), 200);
 
-    let frozen = Frozen::new(disk.at());
+    let frozen = disk.freeze().expect("it can be frozen");
     // Keep a second client active, so that the write is handed to the log thread and only that
     // thread blocks on the frozen disk.
     reader.call(&["GET", "key"]).expect("answered");

@@ -37,6 +37,7 @@ use std::time::{Duration, Instant};
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
 use cairn_tests::node::is_healthy;
 use cairn_tests::process;
+use cairn_tests::process::SetOnDrop;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -231,15 +232,6 @@ fn client(
     }
 }
 
-/// Stops the clients on drop.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Runs clients while `trouble` injects faults.
 fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluster)) {
     let addresses = cluster.addresses();
@@ -250,7 +242,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
             scope.spawn(move || client(id, addresses, known, stop, seed ^ id as u64));
         }
         // Stop the clients even if `trouble` panics.
-        let _stop = Stop(&stop);
+        let _stop = SetOnDrop(&stop);
         trouble(cluster);
         std::thread::sleep(Duration::from_millis(300));
     });

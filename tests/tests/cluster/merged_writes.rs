@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, call_retrying, layout, open};
+use cairn_tests::process::SetOnDrop;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -22,14 +23,6 @@ fn write_round(conn: &mut Conn, client: i64, round: i64) {
         let [sum, error] = [(); 2].map(|()| conn.receive().expect("a reply"));
         assert_eq!(sum.int(), Some(round * amount), "{sum:?}");
         assert!(error.text().starts_with("WRONGTYPE"), "{error:?}");
-    }
-}
-
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -83,7 +76,7 @@ fn each_write_runs_once_through_resharding_and_failovers() {
         assert!(eventually(TIMEOUT, || rounds.load(Ordering::Relaxed) > before + 500));
     };
     std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&stops);
+        let _stop = SetOnDrop(&stops);
         (0..18).for_each(|client| drop(scope.spawn(move || write(client))));
         await_progress();
         call_retrying(address, &["TRYAGAIN"], &["CAIRN.CLUSTER", "SHARDS", "6"]);

@@ -18,18 +18,14 @@ const DOCUMENTS: usize = 60;
 
 fn select(address: SocketAddr, db: u64) -> Conn {
     let mut conn = open(address, TIMEOUT).expect("it listens");
-    assert_eq!(call(&mut conn, &format!("SELECT {db}")).text(), "OK");
+    assert_eq!(conn.say(&format!("SELECT {db}")).text(), "OK");
     conn
 }
 
-fn call(conn: &mut Conn, command: &str) -> Reply {
-    conn.call(&command.split(' ').collect::<Vec<_>>()).expect("answered")
-}
-
 fn write_documents(conn: &mut Conn) {
-    assert_eq!(call(conn, "FT.CREATE i SCHEMA t TAG").text(), "OK");
+    assert_eq!(conn.say("FT.CREATE i SCHEMA t TAG").text(), "OK");
     for number in 0..DOCUMENTS {
-        assert_eq!(call(conn, &format!("HSET doc{number} t x")).text(), "1");
+        assert_eq!(conn.say(&format!("HSET doc{number} t x")).text(), "1");
     }
 }
 
@@ -38,7 +34,7 @@ fn write_documents(conn: &mut Conn) {
 fn check_documents(conn: &mut Conn) {
     let (mut cursor, mut scanned) = ("0".to_owned(), BTreeSet::new());
     loop {
-        let page = call(conn, &format!("SCAN {cursor}"));
+        let page = conn.say(&format!("SCAN {cursor}"));
         scanned.extend(page.items()[1].items().iter().map(Reply::text));
         cursor = page.items()[0].text();
         if cursor == "0" {
@@ -46,12 +42,12 @@ fn check_documents(conn: &mut Conn) {
         }
     }
     assert_eq!(scanned, (0..DOCUMENTS).map(|number| format!("doc{number}")).collect());
-    assert!(scanned.contains(&call(conn, "RANDOMKEY").text()));
+    assert!(scanned.contains(&conn.say("RANDOMKEY").text()));
     let counts = [
-        call(conn, "DBSIZE").text(),
-        call(conn, "KEYS *").items().len().to_string(),
-        call(conn, &format!("EXISTS {}", Vec::from_iter(scanned).join(" "))).text(),
-        call(conn, "FT.SEARCH i @t:{x} LIMIT 0 0").items()[0].text(),
+        conn.say("DBSIZE").text(),
+        conn.say("KEYS *").items().len().to_string(),
+        conn.say(&format!("EXISTS {}", Vec::from_iter(scanned).join(" "))).text(),
+        conn.say("FT.SEARCH i @t:{x} LIMIT 0 0").items()[0].text(),
     ];
     assert_eq!(counts, [DOCUMENTS; 4].map(|count| count.to_string()));
 }
@@ -72,9 +68,9 @@ fn a_database_is_sharded_with_the_data_unless_it_has_snapshots_or_rules() {
     assert_has(&ask(address, "CAIRN.CLUSTER SHARD-DB 1"), "--databases 1");
     assert_has(&ask(address, "CAIRN.CLUSTER SHARD-DB 16"), "only databases 0 to 15");
     for (add, remove) in [("SNAPSHOT s", "DROP s"), ("SET MAXMEMORY 1mb", "SET RESET")] {
-        assert!(!call(conn, &format!("CAIRN.DB {add}")).is_error());
+        assert!(!conn.say(&format!("CAIRN.DB {add}")).is_error());
         assert_has(&ask(address, "CAIRN.CLUSTER SHARDS 2 DATABASES 1"), "branches or rules");
-        assert!(!call(conn, &format!("CAIRN.DB {remove}")).is_error());
+        assert!(!conn.say(&format!("CAIRN.DB {remove}")).is_error());
     }
     tool(address, "shards 2 --databases 1");
     await_keys_in_every_shard(address);
@@ -95,12 +91,12 @@ fn a_database_is_sharded_with_the_data_unless_it_has_snapshots_or_rules() {
         ("CAIRN.CLUSTER SHARD-DB 3", "there are snapshots"),
         ("FLUSHDB", "OK"),
     ] {
-        assert_has(&call(conn, command).text(), wanted);
+        assert_has(&conn.say(command).text(), wanted);
     }
-    assert_eq!([call(conn, "DBSIZE").text(), ask(address, "GET doc1")], ["0", "other"]);
+    assert_eq!([conn.say("DBSIZE").text(), ask(address, "GET doc1")], ["0", "other"]);
     for key in key_of_each(&layout(address)) {
         assert_eq!(
-            call(conn, &format!("EVAL return(redis.call('incr',KEYS[1])) 1 {key}")).text(),
+            conn.say(&format!("EVAL return(redis.call('incr',KEYS[1])) 1 {key}")).text(),
             "1"
         );
     }
@@ -123,7 +119,7 @@ fn a_database_stays_available_while_it_is_sharded_split_and_merged() {
     let keys = key_of_each(&layout(address));
     let wait = |key| {
         let (mut conn, pop) = (select(address, db), format!("BLPOP {{{key}}}queue 0"));
-        std::thread::spawn(move || call(&mut conn, &pop).items()[1].text())
+        std::thread::spawn(move || conn.say(&pop).items()[1].text())
     };
     let (waiting, mut count): (Vec<_>, u64) = (keys.iter().map(wait).collect(), 0);
     for change in [format!("shard-db {db}"), "shards 5".to_owned(), "shards 2".to_owned()] {
@@ -131,22 +127,22 @@ fn a_database_stays_available_while_it_is_sharded_split_and_merged() {
         while !changing.is_finished() {
             count += 1;
             for key in &keys {
-                assert_eq!(call(conn, &format!("INCR {key}")).text(), count.to_string());
+                assert_eq!(conn.say(&format!("INCR {key}")).text(), count.to_string());
             }
-            assert_eq!(call(conn, &format!("EXISTS {}", keys.join(" "))).text(), "3");
-            assert_eq!(call(conn, "DBSIZE").text(), (DOCUMENTS + 3).to_string());
+            assert_eq!(conn.say(&format!("EXISTS {}", keys.join(" "))).text(), "3");
+            assert_eq!(conn.say("DBSIZE").text(), (DOCUMENTS + 3).to_string());
             std::thread::sleep(Duration::from_millis(2));
         }
         changing.join().expect("changed");
         await_keys_in_every_shard(address);
     }
     for (key, client) in keys.iter().zip(waiting) {
-        call(conn, &format!("RPUSH {{{key}}}queue job"));
+        conn.say(&format!("RPUSH {{{key}}}queue job"));
         assert_eq!(client.join().expect("served"), "job");
     }
-    assert_eq!(call(conn, &format!("DEL {}", keys.join(" "))).text(), "3");
+    assert_eq!(conn.say(&format!("DEL {}", keys.join(" "))).text(), "3");
     check_documents(conn);
-    assert_eq!(call(conn, "FT.DROPINDEX i DD").text(), "OK");
+    assert_eq!(conn.say("FT.DROPINDEX i DD").text(), "OK");
     write_documents(conn);
     check_documents(conn);
 }
@@ -167,7 +163,7 @@ fn the_replacement_of_a_lost_shard_serves_its_slots_of_every_sharded_database() 
     call_retrying(address, &retried, &["CAIRN.CLUSTER", "DISCARD", "1"]);
     assert!(eventually(TIMEOUT, || data_shards(address)[0]["shard"] != 1));
     await_sharded(address, 3, TIMEOUT);
-    let lost = (0..DOCUMENTS).filter(|it| call(conn, &format!("HSET doc{it} t x")).text() == "1");
+    let lost = (0..DOCUMENTS).filter(|it| conn.say(&format!("HSET doc{it} t x")).text() == "1");
     assert!((1..DOCUMENTS / 2).contains(&lost.count()));
     check_documents(conn);
 }

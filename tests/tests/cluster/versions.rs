@@ -15,7 +15,7 @@ use cairn_tests::queue_workload::Queues;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::{Medium, Scratch};
 
-use super::{Stop, fill};
+use super::fill;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough keys to outgrow the retained log, which forces a snapshot transfer.
@@ -147,7 +147,7 @@ impl RollingUpgrade {
                 })
                 .collect();
             // Stop the clients even if `change` panics.
-            let until_here = Stop(&stop);
+            let until_here = cairn_tests::process::SetOnDrop(&stop);
             std::thread::sleep(Duration::from_millis(300));
             change(&mut self.cluster);
             std::thread::sleep(Duration::from_millis(500));

@@ -6,18 +6,18 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, open};
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::node_log::Fault;
 use cairn_tests::process::{self, eventually, setting};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FAILED: &str = "ERR the command failed inside the server";
@@ -155,7 +155,7 @@ fn a_panic_costs_one_error_on_a_standalone_node_and_is_skipped_after_a_restart()
         let node = NodeOptions::new(scratch.path()).start();
         assert_eq!(call_ok(node.address(), &["DEBUG", "DIGEST"]).text(), digest);
         node.stop();
-        assert!(run(&["check", "--deep"], scratch.path()).0);
+        tool::check_deep(scratch.path()).assert_ok();
     }
 }
 
@@ -168,11 +168,6 @@ fn a_panic_costs_one_error_in_a_cluster() {
     let follower = cluster.node((cluster.leader() + 1) % 3);
     panic_in_every_way(follower.address());
     cluster.assert_equal();
-}
-
-fn run(command: &[&str], dir: &Path) -> (bool, String) {
-    let output = Command::new(binary()).args(command).arg("--dir").arg(dir).output().expect("runs");
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// The write was acknowledged by a build without the bug.
@@ -230,9 +225,10 @@ fn only_an_operator_aborts_a_previously_applied_operation() {
     let reply = node.connect().call(&words("RPUSH l b")).expect("answered");
     assert!(reply.text().starts_with("MISCONF"), "{reply:?}");
     let options = node.kill9();
-    let (is_well, said) = run(&["repair"], scratch.path());
+    let ran = tool::run_on(&["repair"], scratch.path());
+    let (is_well, said) = (ran.is_ok(), ran.stdout);
     assert!(!is_well && said.contains("cannot execute 'rpush'"), "{said}");
-    assert!(run(&["repair", "--accept-loss"], scratch.path()).0);
+    tool::run_on(&["repair", "--accept-loss"], scratch.path()).assert_ok();
     check(&mut options.start().connect(), &[("RPUSH l b", "2")]);
 }
 
@@ -354,8 +350,8 @@ fn an_operator_gets_a_cluster_past_an_operation() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = stuck_behind_a_dead_leader(scratch.path());
     let dir = cluster.options(1).dir().to_owned();
-    assert!(eventually(TIMEOUT, || run(&["repair"], &dir).1.contains("is stuck")));
-    assert!(run(&["repair", "--accept-loss"], &dir).0);
+    assert!(eventually(TIMEOUT, || tool::run_on(&["repair"], &dir).stdout.contains("is stuck")));
+    tool::run_on(&["repair", "--accept-loss"], &dir).assert_ok();
     call_ok(cluster.node(2).address(), &words("RPUSH l b"));
     // The old leader executed the aborted operation, and must converge with the others.
     cluster.up(0);
@@ -468,13 +464,13 @@ fn panics_and_kills_lose_nothing_on_a_standalone_node() {
             // A kill before the abort was logged leaves the decision to the operator.
             while !started.info("stopped").is_empty() {
                 let options = started.kill9();
-                assert!(run(&["repair", "--accept-loss"], scratch.path()).0);
+                tool::run_on(&["repair", "--accept-loss"], scratch.path()).assert_ok();
                 started = options.start();
             }
             node = Some(started);
         });
         node.expect("it runs").stop();
-        assert!(run(&["check", "--deep"], scratch.path()).0);
+        tool::check_deep(scratch.path()).assert_ok();
     }
 }
 
@@ -490,7 +486,7 @@ fn panics_and_kills_lose_nothing_over_shards() {
     let operator = std::thread::spawn(move || {
         while stopped.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
             for dir in dirs.iter().filter(|dir| is_stuck(dir)) {
-                run(&["repair", "--accept-loss"], dir);
+                tool::run_on(&["repair", "--accept-loss"], dir);
             }
         }
     });
@@ -534,7 +530,7 @@ fn an_entry_is_completed_after_a_failed_snapshot_transfer() {
     process::signal(cluster.node(1).pid(), "CONT");
     let dir = cluster.options(0).dir().to_owned();
     let is_past = || {
-        run(&["repair", "--accept-loss"], &dir);
+        tool::run_on(&["repair", "--accept-loss"], &dir);
         cluster.node(0).log().contains("is void") && cluster.node(1).log().contains("is void")
     };
     assert!(eventually(TIMEOUT, is_past));

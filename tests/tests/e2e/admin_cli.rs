@@ -3,21 +3,18 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use cairn_needs::needs;
-use cairn_tests::node::{NodeOptions, binary};
+use cairn_tests::node::NodeOptions;
 use cairn_tests::ports;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Runs a tool with `env`. Returns its exit code and output.
 fn cairn(args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
-    let mut command = Command::new(binary());
-    command.args(args).env_clear().envs(env.iter().copied()).stdin(Stdio::null());
-    let output = command.output().expect("the binary runs");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code().expect("an exit code"), String::from_utf8_lossy(&said).into_owned())
+    let ran = tool::Ran::of(tool::command(args).envs(env.iter().copied()));
+    (ran.code.expect("an exit code"), ran.said())
 }
 
 #[track_caller]
@@ -28,8 +25,7 @@ fn run_ok(args: &[&str], env: &[(&str, &str)]) -> String {
 }
 
 fn ok(conn: &mut Conn, command: &str) {
-    let words: Vec<&str> = command.split(' ').collect();
-    assert_eq!(conn.call(&words).expect("an answer").text(), "OK", "{command}");
+    assert_eq!(conn.say(command).text(), "OK", "{command}");
 }
 
 #[test]

@@ -12,12 +12,11 @@ use cairn_tests::point_in_time::{Writers, assert_point_in_time};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Runs the binary with nothing in its environment but `env`.
 pub(crate) fn cairn(args: &[&str], env: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(binary());
-    command.args(args).env_clear().envs(env.iter().copied()).stdin(Stdio::null());
-    command.output().expect("the cairn binary can be run")
+    tool::command(args).envs(env.iter().copied()).output().expect("the cairn binary can be run")
 }
 
 pub(crate) fn text(path: &Path) -> &str {

@@ -564,7 +564,7 @@ fn blocked_xreadgroup_fails_when_its_group_is_deleted() {
         reader.queue(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]);
         reader.flush().expect("sent");
         await_blocked("2");
-        other.call(&end.split(' ').collect::<Vec<_>>()).expect("answered");
+        other.say(end);
         let told = reader.receive().expect("answered").text();
         assert!(told.starts_with("NOGROUP No such key 's'"), "{end}: {told}");
     }
@@ -576,9 +576,7 @@ fn blocked_xreadgroup_fails_when_its_group_is_deleted() {
 fn blocked_claim_gets_idle_and_released_entries() {
     let (_scratch, node) = standalone_node();
     let (mut other, mut reader) = (node.connect(), node.connect());
-    let ask = |conn: &mut Conn, line: &str| {
-        conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered")
-    };
+    let ask = |conn: &mut Conn, line: &str| conn.say(line);
     ask(&mut other, "XADD s 1 f v");
     ask(&mut other, "XGROUP CREATE s g 0");
     ask(&mut other, "XREADGROUP GROUP g other STREAMS s >");

@@ -14,17 +14,17 @@ mod artifacts;
 mod mixed_durability;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::crash_writers::{PrefixState, Progress, WriteCounts, Writer};
 use cairn_tests::mount::{self, Mounted};
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::setting;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Number of writers that run while images are taken.
 const WRITERS: u64 = 4;
@@ -204,16 +204,9 @@ impl Rig {
 
 /// Runs `cairn check --deep` and returns its exit code, which must be in `allowed`.
 fn check(dir: &Path, allowed: &[i32]) -> Result<i32, String> {
-    let mut command = Command::new(binary());
-    command.args(["check", "--deep", "--dir"]).arg(dir).env_remove("CAIRN_DIR");
-    let output = command.output().map_err(|e| e.to_string())?;
-    match output.status.code() {
-        Some(code) if allowed.contains(&code) => Ok(code),
-        code => {
-            let said = [output.stdout, output.stderr].concat();
-            Err(format!("cairn check: {code:?}: {}", String::from_utf8_lossy(&said)))
-        }
-    }
+    let ran = tool::check_deep(dir);
+    let allowed = ran.code.filter(|code| allowed.contains(code));
+    allowed.ok_or_else(|| format!("cairn check: {:?}: {}", ran.code, ran.said()))
 }
 
 /// Returns the number of images: `CAIRN_BLOCK_IMAGES`, or `usual`.

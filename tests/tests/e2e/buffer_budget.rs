@@ -206,6 +206,8 @@ fn large_requests_take_turns_and_a_stalled_one_is_closed() {
     let value = "v".repeat(3 * MIB);
     let mut stalled = connect(&node);
     stalled.send_raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$19000000\r\nv").expect("it is sent");
+    // It is closed only if it holds the budget that the others wait for.
+    assert!(eventually(TIMEOUT, || node.number("buffer_memory_used") > 18_000_000));
     within_budget(&[&node], || {
         on_many(&node, 36, |number, conn| match number % 3 {
             0 => drop(ask(conn, &["SET", "a", &value])),
@@ -217,7 +219,7 @@ fn large_requests_take_turns_and_a_stalled_one_is_closed() {
         });
     });
     assert_eq!(node.number("evicted_clients"), 1);
-    assert!(stalled.is_closed());
+    assert!(eventually(TIMEOUT, || stalled.is_closed()));
     assert_all_released(&node);
 }
 

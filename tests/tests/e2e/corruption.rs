@@ -10,6 +10,7 @@ use cairn_tests::node::{Node, NodeOptions, is_healthy};
 use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 use cairn_tests::{http, pool_inspection, process};
 
 const KEYS: usize = 20_000;
@@ -133,9 +134,7 @@ fn a_flipped_byte_is_neither_returned_nor_sealed() {
         assert!(is_corrupt(&mut conn, "GET balance") && is_corrupt(&mut conn, "APPEND balance !"));
         assert_eq!(text(&mut conn, &["SET", "other", "x"]), "OK");
         node.stop();
-        let mut check = std::process::Command::new(cairn_tests::node::binary());
-        let output = check.args(["check", "--deep", "--dir"]).arg(scratch.path()).output();
-        assert_eq!(output.expect("it runs").status.code(), Some(4));
+        assert_eq!(tool::check_deep(scratch.path()).code, Some(4));
     }
 }
 
@@ -358,12 +357,7 @@ fn deleting_corrupt_data_only_leaks_space() {
         assert_eq!(text(&mut conn, &["SET", "key:779", "new"]), "OK");
         assert!(process::eventually(Duration::from_secs(20), || is_over(&node)), "{}", node.log());
         node.stop();
-        let check = std::process::Command::new(cairn_tests::node::binary())
-            .args(["check", "--dir"])
-            .arg(scratch.path())
-            .output()
-            .expect("the cairn binary can be run");
-        let said = String::from_utf8_lossy(&check.stdout).into_owned();
+        let said = tool::run_on(&["check"], scratch.path()).stdout;
         assert!(said.contains("in use but unreachable: the data is correct"), "{said}");
     }
 }

@@ -159,7 +159,7 @@ fn every_command_and_parameter_of_redis_is_known() {
 fn latency_events_are_reported_by_type() {
     let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
-    let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
+    let mut ask = |line: &str| conn.say(line);
     assert_eq!(ask("CONFIG SET latency-monitor-threshold 10000").text(), "OK");
     ask("SET a 1");
     assert_eq!(ask("DEBUG SLEEP 0.05").text(), "OK");
@@ -190,7 +190,7 @@ fn latency_events_are_reported_by_type() {
 fn the_version_is_the_same_everywhere() {
     let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
-    let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
+    let mut ask = |line: &str| conn.say(line);
     assert_eq!(ask("HELLO").items()[3].text(), "8.8.0");
     assert!(ask("LOLWUT").text().contains("Redis ver. 8.8.0"));
     assert_eq!(ask("EVAL return(redis.REDIS_VERSION) 0").text(), "8.8.0");
@@ -202,7 +202,7 @@ fn the_version_is_the_same_everywhere() {
 fn rejected_calls_are_counted() {
     let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
-    let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
+    let mut ask = |line: &str| conn.say(line);
     ask("ACL SETUSER reader on nopass ~a* +@all -set");
     assert!(ask("GET").is_error());
     assert!(ask("BLPOP l x").is_error());

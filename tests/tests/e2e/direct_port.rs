@@ -95,10 +95,7 @@ fn a_follower_redirects_to_the_leader() {
         Conn::open(address).expect("it listens")
     };
     let mut conn = open(follower);
-    let mut ask = |command: &str| {
-        let words: Vec<&str> = command.split(' ').collect();
-        conn.call(&words).expect("answered").text()
-    };
+    let mut ask = |command: &str| conn.say(command).text();
     // Wait until the node knows its peers' direct ports.
     let moved = format!("MOVED 12182 127.0.0.1:{}", port + leader as u16);
     assert!(eventually(TIMEOUT, || ask("GET foo") == moved), "{}", ask("GET foo"));

@@ -10,20 +10,19 @@ use std::time::Duration;
 use cairn_tests::artifacts;
 use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::continuous_backup::{Repository, await_point, start_nodes};
-use cairn_tests::node::{NodeOptions, binary, standalone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Part of every value that is to be erased.
 const SECRET: &str = "zqsecretxj";
 
 /// Runs `cairn` with these arguments. Returns its output, or its error message.
 fn cairn(address: SocketAddr, line: &str) -> Result<String, String> {
-    let mut command = Command::new(binary());
-    command.env_clear().args(line.split(' ')).arg(format!("--port={}", address.port()));
-    let output = command.arg(format!("--host={}", address.ip())).output().expect("it runs");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    let line = format!("{line} --port={} --host={}", address.port(), address.ip());
+    let ran = tool::run(&Vec::from_iter(line.split(' ')));
+    if ran.is_ok() { Ok(ran.stdout) } else { Err(ran.stderr) }
 }
 
 /// Returns the files at or below `path` that contain the secret.
@@ -163,6 +162,7 @@ fn an_erasure_reaches_every_node_of_a_busy_sharded_cluster_or_fails() {
     let down = cairn(address, "db erase ada --drop-snapshots --yes").expect_err("a node is down");
     assert!(down.contains("all nodes must take part"), "{down}");
     cluster.up(3);
+    cluster.await_ready();
     let stop = AtomicBool::new(false);
     let erased = std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -230,7 +230,8 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
     let script = "EVAL return(redis.call('incr',KEYS[1])) 1 k";
     let pipeline = format!("INCR k; GET k; {script}; MULTI; INCR k; EXEC; GET k");
     for kills in [false, true] {
-        let (leader, ends, rounds) = (cluster.leader(), AtomicBool::new(false), AtomicU64::new(0));
+        let (mut leader, ends, rounds) =
+            (cluster.leader(), AtomicBool::new(false), AtomicU64::new(0));
         let count = |client: usize, address| {
             let conn = &mut open(address, TIMEOUT).unwrap();
             let pipeline = pipeline.replace(" k", &format!(" {kills}{client}"));
@@ -253,10 +254,13 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
                 now_us(address);
                 scope.spawn(move || count(client, address));
             }
-            let (pid, mut went_on) = (cluster.node(leader).pid(), goes_on());
+            let mut went_on = goes_on();
             if kills {
                 cluster.kill9(leader);
             } else {
+                // A new cluster may have changed its leader since.
+                leader = cluster.leader();
+                let pid = cluster.node(leader).pid();
                 process::pause(pid);
                 went_on &= goes_on();
                 process::signal(pid, "CONT");

@@ -2,14 +2,14 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_tests::external_programs;
-use cairn_tests::node::{Node, NodeOptions, binary, is_healthy, standalone_node};
+use cairn_tests::node::{Node, NodeOptions, is_healthy, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 // Promise: reference/guarantees.md#restart
 #[test]
@@ -84,17 +84,11 @@ fn check_walks_a_pool_and_health_asks_a_node() {
     (0..3000).for_each(|_| drop(conn.receive().expect("a reply")));
     let address = node.address();
     assert!(is_healthy(address, &[]) && is_healthy(address, &["--ready"]));
-    let check = || {
-        let args = ["check", "--deep", "--dir"];
-        Command::new(binary()).args(args).arg(scratch.path()).output().expect("cairn check runs")
-    };
-    let held = String::from_utf8_lossy(&check().stderr).into_owned();
+    let held = tool::check_deep(scratch.path()).stderr;
     assert!(held.contains(&node.pid().to_string()), "check of a running node says: {held}");
     let options = node.kill9();
     assert!(!is_healthy(address, &[]));
-    let output = check();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+    tool::check_deep(scratch.path()).assert_ok();
     options.start();
 }
 

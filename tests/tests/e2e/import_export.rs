@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,15 @@ use cairn_needs::needs;
 use cairn_tests::cluster::await_sharded;
 use cairn_tests::external_programs;
 use cairn_tests::generate::{Step, stream};
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::SetOnDrop;
 use cairn_tests::process::assert_in_time;
 use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::soak::now_ms;
+use cairn_tests::tool;
 
 use crate::backup::text;
 
@@ -39,16 +41,9 @@ fn redis(dir: &Path, options: &[&str]) -> Peer {
     Peer::start(&program, dir, &[&plain[..], options].concat())
 }
 
-fn command(args: &[&str]) -> Command {
-    let mut command = Command::new(binary());
-    command.args(args).env_clear().stdin(Stdio::null());
-    command
-}
-
 pub(crate) fn cairn(args: &[&str]) -> Result<String, String> {
-    let Output { status, stderr, .. } = command(args).output().expect("the binary runs");
-    let said = String::from_utf8_lossy(&stderr).into_owned();
-    if status.success() { Ok(said) } else { Err(said) }
+    let ran = tool::run(args);
+    if ran.is_ok() { Ok(ran.stderr) } else { Err(ran.stderr) }
 }
 
 /// Whether a generated command works on its own and does not wipe the data.
@@ -355,7 +350,7 @@ impl LiveImport {
 
     fn between(from: SocketAddr, to: &str, more: &[&str]) -> LiveImport {
         let from = format!("redis://{from}");
-        let mut command = command(&["import", &from, "--to", to]);
+        let mut command = tool::command(&["import", &from, "--to", to]);
         let mut child = command.args(more).stderr(Stdio::piped()).spawn().expect("it runs");
         let said = BufReader::new(child.stderr.take().expect("it is piped"));
         LiveImport { child, said }
@@ -437,15 +432,6 @@ fn write_on(address: SocketAddr, seed: u64, is_over: &AtomicBool) -> u64 {
     unreachable!("it goes on until it is over")
 }
 
-/// Stops the writers on drop.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Imports from a server under write load, pauses the writers, and compares every key.
 fn import_live(options: &[&str], is_broken_once: bool) {
     let scene = Fixture::new(options);
@@ -453,7 +439,7 @@ fn import_live(options: &[&str], is_broken_once: bool) {
     add_large(&mut scene.redis.connect());
     let (is_over, from) = (AtomicBool::new(false), scene.redis.address());
     std::thread::scope(|threads| {
-        let over = StopOnDrop(&is_over);
+        let over = SetOnDrop(&is_over);
         let writers = [1000, 2000].map(|seed| {
             let is_over = &is_over;
             threads.spawn(move || write_on(from, seed, is_over))

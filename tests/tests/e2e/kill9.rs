@@ -7,11 +7,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_tests::crash_writers::Writer;
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{pause, signal};
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Runs the writers and kills the node while they are writing.
 fn round(node: Node, writers: &mut [Writer], load: Duration) -> NodeOptions {
@@ -139,13 +140,8 @@ fn a_restored_copy_of_a_running_node_is_consistent() {
         ask(&mut conn, &["KEYS", "*"]);
         ask(&mut conn, &["SET", "another", "x"]);
         options = node.stop().0;
-        let check = Command::new(binary()).args(["check", "--deep", "--dir"]).arg(&dir).output();
-        let check = check.expect("cairn check runs");
-        assert!(
-            check.status.success(),
-            "round {round}: {}",
-            String::from_utf8_lossy(&check.stdout)
-        );
+        let check = tool::check_deep(&dir);
+        assert!(check.is_ok(), "round {round}: {}", check.said());
         // Start afresh: the writers are ahead of the restored state, and leftover segments would
         // belong to another node.
         for dir in [&dir, &copy] {

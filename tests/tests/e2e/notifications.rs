@@ -230,7 +230,7 @@ fn only_enabled_event_classes_are_sent() {
     let mut listener = Listener::of(node.address(), "E$xnm");
     let mut conn = node.connect();
     for command in ["SET a 1 PX 1", "RPUSH l 1", "GET nosuch", "DEL l"] {
-        conn.call(&command.split(' ').collect::<Vec<_>>()).expect("answered");
+        conn.say(command);
     }
     let wanted = [
         "__keyevent@0__:new a",

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::http;
-use cairn_tests::node::{binary, is_healthy, standalone_node};
+use cairn_tests::node::{is_healthy, standalone_node};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 use serde_json::Value;
 
 use crate::shards::call_text;
@@ -27,24 +28,14 @@ fn sharded(scratch: &Scratch, nodes: u16, shards: usize, replicas: &str) -> Clus
     let cluster = cluster.started();
     await_sharded(cluster.node(0).address(), shards, TIMEOUT);
     call_ok(cluster.node(0).address(), &["DEBUG", "POPULATE", "200"]);
-    await_ready(&cluster);
+    cluster.await_ready();
     cluster
 }
 
-fn await_ready(cluster: &Cluster) {
-    let are_ready = || cluster.addresses().into_iter().all(|at| is_healthy(at, &["--ready"]));
-    assert!(eventually(TIMEOUT, are_ready));
-}
-
 /// Runs a subcommand against a node. Returns whether it succeeded, and its output.
-fn cairn(tool: &str, address: SocketAddr, words: &[&str]) -> (bool, String) {
-    let mut command = Command::new(binary());
-    command.args([tool, "--port", &address.port().to_string()]).args(words);
-    let output = command.output().expect("it runs");
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
-    )
+fn cairn(name: &str, address: SocketAddr, words: &[&str]) -> (bool, String) {
+    let ran = tool::run(&[&[name, "--port", &address.port().to_string()], words].concat());
+    (ran.is_ok(), ran.said())
 }
 
 fn probe(cluster: &Cluster, at: usize, path: &str) -> u16 {
@@ -102,7 +93,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     cluster.kill9(1);
     assert!(!is_safe());
     assert_eq!(probe(&cluster, 0, "/safe-to-stop"), 503);
-    await_ready(&cluster);
+    cluster.await_ready();
     let says_why = || cairn("health", first, &["--safe-to-stop"]).1.contains("has 1 of 3 replicas");
     assert!(eventually(TIMEOUT, says_why));
 
@@ -153,7 +144,7 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
 
     cluster.stop(one);
     cluster.up(one);
-    await_ready(&cluster);
+    cluster.await_ready();
     let address = cluster.node(one).address();
     let status = layout(address);
     let unled: Vec<_> = data_shards(&status).iter().filter(|it| it["leader"].is_null()).collect();
@@ -273,7 +264,7 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
     (0..3)
         .for_each(|at| cluster.set_for(at, "client-advertise", &format!("cairn-{at}.cairn-peers")));
     let mut cluster = cluster.started();
-    await_ready(&cluster);
+    cluster.await_ready();
     // The scratch directory may be mounted noexec. The hook's arguments are `-e -h
     // cairn-N.cairn-peers COMMAND...`.
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rollout-hook");
@@ -291,7 +282,7 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
     assert!(passes(pre_upgrade_hook(&tools, "false")));
 
     cluster.stop(0);
-    await_ready(&cluster);
+    cluster.await_ready();
     let mut hook = pre_upgrade_hook(&tools, "false");
     let (mut output, mut line) =
         (BufReader::new(hook.stdout.take().expect("piped")), String::new());
@@ -304,6 +295,6 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
 
     // The rollout starts with the last pod and may fix it, so that pod may be down.
     cluster.stop(2);
-    await_ready(&cluster);
+    cluster.await_ready();
     assert!(passes(pre_upgrade_hook(&tools, "false")));
 }

@@ -2,18 +2,18 @@
 //! loops.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, call_ok};
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::redis_process::Peer;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::{self, Rng};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Releases a lock if the caller still holds it, as client libraries do.
 const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
@@ -89,9 +89,7 @@ fn scripts_are_atomic_and_durable_across_kills() {
         assert!(counts == [counts[0]; 3] && counts[0] >= answered, "{counts:?} after {answered}");
     }
     node.stop();
-    let mut check = Command::new(binary());
-    let checked = check.args(["check", "--deep", "--dir"]).arg(scratch.path()).output();
-    assert!(checked.as_ref().is_ok_and(|checked| checked.status.success()), "{checked:?}");
+    tool::check_deep(scratch.path()).assert_ok();
 }
 
 #[test]

@@ -23,10 +23,6 @@ fn sentinel(node: &Node) -> Conn {
     at_port(node.number("sentinel_port"))
 }
 
-fn say(conn: &mut Conn, request: &str) -> Reply {
-    conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered")
-}
-
 fn words(reply: &Reply) -> String {
     reply.items().iter().map(Reply::text).collect::<Vec<_>>().join(" ")
 }
@@ -74,7 +70,7 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
     let node = options.clone().set("sentinel-password-file", &file.to_string_lossy()).start();
     let (mut conn, mut data) = (sentinel(&node), node.connect());
     ask(&mut data, &["CONFIG", "SET", "requirepass", "data"]);
-    assert!(say(&mut data, "SENTINEL MASTERS").text().starts_with("ERR unknown command"));
+    assert!(data.say("SENTINEL MASTERS").text().starts_with("ERR unknown command"));
     for (request, reply) in [
         ("SENTINEL MASTERS", "NOAUTH"),
         ("SUBSCRIBE +switch-master", "NOAUTH"),
@@ -91,12 +87,12 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
         ("SENTINEL FAILOVER gitlab", "NOGOODSLAVE"),
         (&format!("SUBSCRIBE {}", "x".repeat(129)), "ERR the Sentinel port takes"),
     ] {
-        let text = say(&mut conn, request).text();
+        let text = conn.say(request).text();
         assert!(text.starts_with(reply), "{request}: {text}");
     }
     assert!(ask(&mut conn, &ADDRESS).is_null());
-    assert_eq!(say(&mut conn, "HELLO 3").field("mode").expect("a mode").text(), "sentinel");
-    assert!(matches!(say(&mut conn, "SENTINEL MASTER gitlab"), Reply::List(b'%', _)));
+    assert_eq!(conn.say("HELLO 3").field("mode").expect("a mode").text(), "sentinel");
+    assert!(matches!(conn.say("SENTINEL MASTER gitlab"), Reply::List(b'%', _)));
     conn.send_raw(b"*1\r\n$99999\r\n").expect("sent");
     assert!(conn.drain().expect("closed").starts_with(b"-ERR Protocol error"));
     node.stop();
@@ -104,9 +100,9 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
     let node = options.in_dir(&scratch.path().join("other")).start();
     let mut conn = sentinel(&node);
     ask(&mut node.connect(), &["CONFIG", "SET", "requirepass", "data"]);
-    let named = say(&mut conn, "SENTINEL GET-MASTER-ADDR-BY-NAME gitlab");
+    let named = conn.say("SENTINEL GET-MASTER-ADDR-BY-NAME gitlab");
     assert_eq!(words(&named), host_and_port(&node));
-    assert!(say(&mut conn, "SENTINEL FAILOVER gitlab").text().starts_with("NOPERM"));
+    assert!(conn.say("SENTINEL FAILOVER gitlab").text().starts_with("NOPERM"));
 }
 
 // Promise: reference/sentinel.md#the-sentinel-port
@@ -117,7 +113,7 @@ fn acl_users_log_in_at_the_port() {
     let node = options.set("sentinel-password", "own").start();
     let (mut conn, mut data) = (sentinel(&node), node.connect());
     for user in ["app on >pw -@all +sentinel|masters", "admin on >pw +@all", "guest on nopass"] {
-        assert_eq!(say(&mut data, &format!("ACL SETUSER {user}")).text(), "OK");
+        assert_eq!(data.say(&format!("ACL SETUSER {user}")).text(), "OK");
     }
     for (request, reply) in [
         ("AUTH app own", "WRONGPASS"),
@@ -127,7 +123,7 @@ fn acl_users_log_in_at_the_port() {
         ("AUTH app pw", "OK"),
         ("SENTINEL FAILOVER mymaster", "NOPERM"),
     ] {
-        let text = say(&mut conn, request).text();
+        let text = conn.say(request).text();
         assert!(text.starts_with(reply), "{request}: {text}");
     }
     assert_eq!(words(&ask(&mut conn, &ADDRESS)), host_and_port(&node));
@@ -142,15 +138,15 @@ fn a_failover_at_a_follower_is_published_with_several_shards() {
     let cluster = start_cluster(&scratch, 2);
     let old = agreed_master(&cluster);
     let [mut conn, mut events] = [(); 2].map(|()| sentinel(cluster.node((old + 1) % 3)));
-    let mut lists = |request, flags| column(&say(&mut conn, request), "flags") == [flags; 2];
+    let mut lists = |request, flags| column(&conn.say(request), "flags") == [flags; 2];
     assert!(eventually(TIMEOUT, || lists("SENTINEL SENTINELS mymaster", "sentinel")));
     assert!(eventually(TIMEOUT, || lists("SENTINEL REPLICAS mymaster", "slave")));
-    for port in column(&say(&mut conn, "SENTINEL SENTINELS mymaster"), "port") {
-        let id = say(&mut at_port(port.parse().expect("a port")), "SENTINEL MYID").text();
-        assert!(id.len() == 40 && id != say(&mut conn, "SENTINEL MYID").text());
+    for port in column(&conn.say("SENTINEL SENTINELS mymaster"), "port") {
+        let id = at_port(port.parse().expect("a port")).say("SENTINEL MYID").text();
+        assert!(id.len() == 40 && id != conn.say("SENTINEL MYID").text());
     }
-    say(&mut events, "SUBSCRIBE +switch-master");
-    assert_eq!(say(&mut conn, "SENTINEL FAILOVER mymaster").text(), "OK");
+    events.say("SUBSCRIBE +switch-master");
+    assert_eq!(conn.say("SENTINEL FAILOVER mymaster").text(), "OK");
     let event = words(&events.receive().expect("an event"));
     let [old, new] = [old, agreed_master(&cluster)].map(|at| host_and_port(cluster.node(at)));
     assert_eq!(event, format!("message +switch-master mymaster {old} {new}"));
@@ -170,9 +166,9 @@ fn an_isolated_node_reports_no_master_and_disconnects_its_clients() {
         (0..3).find(|at| *at != leader && cluster.nodes[*at].is_some()).expect("two are up");
     let (mut waiting, mut events) =
         (cluster.node(leader).connect(), sentinel(cluster.node(leader)));
-    say(&mut events, "PSUBSCRIBE *");
+    events.say("PSUBSCRIBE *");
     process::pause(cluster.node(other).pid());
-    assert!(eventually(TIMEOUT, || say(&mut conn, "INFO").text().contains("status=sdown")));
+    assert!(eventually(TIMEOUT, || conn.say("INFO").text().contains("status=sdown")));
     waiting.send_raw(b"GET key\r\n").expect("sent");
     let replies = conn.call_all(&[
         ADDRESS.to_vec(),
@@ -184,7 +180,7 @@ fn an_isolated_node_reports_no_master_and_disconnects_its_clients() {
     assert_eq!(column(&replies[1], "flags"), ["s_down,master,disconnected"]);
     assert!(replies[2].text().starts_with("NOQUORUM"));
     assert!(eventually(TIMEOUT, || data.is_closed()));
-    assert_eq!(say(&mut cluster.node(leader).connect(), "ROLE").items()[0].text(), "slave");
+    assert_eq!(cluster.node(leader).connect().say("ROLE").items()[0].text(), "slave");
     // A library that sticks to the first responsive Sentinel must be forced to try the next.
     assert!(eventually(TIMEOUT, || conn.is_closed()));
     assert!(events.drain().is_ok());
@@ -197,9 +193,9 @@ fn an_isolated_node_reports_no_master_and_disconnects_its_clients() {
 /// Connects as the library `name` and configures maintenance notifications.
 fn connect_with_notifications(node: &Node, name: &str, wish: &str) -> Conn {
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
-    assert_eq!(say(&mut conn, &format!("CLIENT MAINT_NOTIFICATIONS {wish}")).text(), "OK");
+    assert_eq!(conn.say(&format!("CLIENT MAINT_NOTIFICATIONS {wish}")).text(), "OK");
     if !name.is_empty() {
-        assert_eq!(say(&mut conn, &format!("CLIENT SETINFO LIB-NAME {name}")).text(), "OK");
+        assert_eq!(conn.say(&format!("CLIENT SETINFO LIB-NAME {name}")).text(), "OK");
     }
     conn
 }
@@ -216,7 +212,7 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
     let leader = agreed_master(&cluster);
     let node = cluster.nodes[leader].take().expect("it is up");
     call_ok(node.address(), &["SET", "key", "value"]);
-    assert!(say(&mut node.connect(), "CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
+    assert!(node.connect().say("CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
     let [mut inside, mut idle, mut blocked] =
         [(); 3].map(|()| connect_with_notifications(&node, "redis-py(kombu_v5)", INTERNAL));
     let mut addressless = connect_with_notifications(&node, "redis-py", NO_ENDPOINT);
@@ -236,11 +232,11 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
     process::terminate(node.pid());
     let notice = blocked.receive().expect("a notice");
     assert!(matches!(notice, Reply::List(b'>', _)) && words(&notice).starts_with("MOVING "));
-    assert!(say(&mut addressless, "PING").items()[3].is_null());
+    assert!(addressless.say("PING").items()[3].is_null());
     for (at, conn) in untold.iter_mut().enumerate() {
-        assert_eq!(say(conn, "PING").text(), "PONG", "client {at}");
+        assert_eq!(conn.say("PING").text(), "PONG", "client {at}");
     }
-    assert_eq!(say(&mut inside, "INCR moved"), notice);
+    assert_eq!(inside.say("INCR moved"), notice);
     assert_eq!(inside.receive().expect("the reply").int(), Some(1));
     assert!(Conn::open(node.address()).is_err(), "no client comes back here");
     assert_eq!(notice.items()[3].text(), cluster.node(cluster.leader()).address().to_string());
@@ -258,7 +254,7 @@ fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
     let node = cluster.nodes[leader].take().expect("it is up");
     let [mut subscriber, mut worker] =
         [(); 2].map(|()| connect_with_notifications(&node, "redis-py", INTERNAL));
-    say(&mut subscriber, "SUBSCRIBE news");
+    subscriber.say("SUBSCRIBE news");
     worker.send_raw(b"BLPOP nothing 0\r\n").expect("sent");
     assert!(eventually(TIMEOUT, || node.number("blocked_clients") == 1));
     assert!(node.stop().1.success());
@@ -333,7 +329,7 @@ fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice(
         {
             let old = agreed_master(&cluster);
             let mut events = sentinel(cluster.node((old + 1) % 3));
-            say(&mut events, "SUBSCRIBE +switch-master");
+            events.say("SUBSCRIBE +switch-master");
             await_writes();
             let mut operator = match way.starts_with("SENTINEL") {
                 true => sentinel(cluster.node((old + 2) % 3)),
@@ -367,9 +363,9 @@ fn a_node_reports_its_zone_like_valkey() {
     let mut conn = at_port(node.number("direct_port"));
     let zone = |of: &Reply, name| of.field(name).expect(name).text();
     assert_eq!(node.info("availability_zone"), "west");
-    assert_eq!(zone(&say(&mut conn, "HELLO 3"), "availability_zone"), "west");
-    assert_eq!(words(&say(&mut conn, "CONFIG GET availability-zone")), "availability-zone west");
-    let (slots, shards) = (say(&mut conn, "CLUSTER SLOTS"), say(&mut conn, "CLUSTER SHARDS"));
+    assert_eq!(zone(&conn.say("HELLO 3"), "availability_zone"), "west");
+    assert_eq!(words(&conn.say("CONFIG GET availability-zone")), "availability-zone west");
+    let (slots, shards) = (conn.say("CLUSTER SLOTS"), conn.say("CLUSTER SHARDS"));
     assert_eq!(zone(&slots.items()[0].items()[2].items()[3], "availability-zone"), "west");
     let nodes = shards.items()[0].field("nodes").expect("nodes");
     assert_eq!(column(nodes, "availability-zone"), ["west"]);

@@ -24,8 +24,7 @@ const KEYS: usize = 3000;
 const COUNTERS: usize = 100;
 
 pub(crate) fn call_text(conn: &mut Conn, command: &str) -> String {
-    let words: Vec<&str> = command.split(' ').collect();
-    conn.call(&words).expect("answered").text()
+    conn.say(command).text()
 }
 
 #[track_caller]

@@ -12,6 +12,7 @@ use cairn_tests::process;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool;
 
 /// Number of keys that the writer overwrites.
 const KEYS: u64 = 300;
@@ -231,12 +232,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
 fn stop_and_check(node: Node, scratch: Scratch) {
     let (_, status) = node.stop();
     assert!(status.success(), "{status}");
-    let check = std::process::Command::new(cairn_tests::node::binary())
-        .args(["check", "--deep", "--dir"])
-        .arg(scratch.path())
-        .output()
-        .expect("cairn check runs");
-    assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
+    tool::check_deep(scratch.path()).assert_ok();
 }
 
 /// Random histories with kill -9 between and during the operations.

@@ -154,9 +154,7 @@ fn expiry_rollback_and_table_overflow_invalidate_keys() {
     let node = NodeOptions::new(scratch.path()).set("tracking-table-max-keys", "3").start();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     let mut other = node.connect();
-    let ask = |conn: &mut Conn, request: &str| {
-        conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered")
-    };
+    let ask = |conn: &mut Conn, request: &str| conn.say(request);
     ask(&mut conn, "CLIENT TRACKING ON");
     // Retry until a key is read before it expires, however slow the machine is.
     let goes = (0..).map(|number| format!("goes-{number}")).find(|key| {
@@ -293,9 +291,7 @@ fn monitor_matches_redis() {
 fn a_pause_blocks_clients_until_unpause_or_timeout() {
     let (_scratch, node) = standalone_node();
     let [mut conn, mut other] = [(); 2].map(|()| node.connect());
-    let ask = |conn: &mut Conn, request: &str| {
-        conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered").text()
-    };
+    let ask = |conn: &mut Conn, request: &str| conn.say(request).text();
     assert_eq!(ask(&mut conn, "CLIENT PAUSE 100000 WRITE"), "OK");
     assert_eq!(ask(&mut conn, "EXISTS a"), "0");
     // The reply to the first command shows that the node has received both.

@@ -2,17 +2,17 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use super::shards::{cut_off_any, kill_any, pause_any};
 use super::{DEFAULTS, Fault};
 use crate::cluster::{await_sharded, call_retrying};
-use crate::node::{Node, NodeOptions, binary};
+use crate::node::{Node, NodeOptions};
 use crate::process::eventually;
 use crate::rig::scenario::Scenario;
 use crate::rig::transaction_clients::TransactionClients;
 use crate::scratch::{Medium, Scratch};
+use crate::tool;
 
 pub(super) static FAULTS: &[Fault] = &[Fault {
     family: "transactions",
@@ -89,12 +89,8 @@ fn await_progress(clients: &TransactionClients) {
 
 /// Starts a standalone node in `dir` from a new backup of the cluster.
 fn back_up_and_restore(address: SocketAddr, dir: &Path) -> Node {
-    let run_tool = |args: &[&str], path: &Path| {
-        let output = Command::new(binary()).args(args).arg(path).env_clear().output();
-        let output = output.expect("the tool starts");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).expect("text")
-    };
+    let run_tool =
+        |args: &[&str], path: &Path| tool::Ran::of(tool::command(args).arg(path)).assert_ok();
     let (host, port, data) =
         (address.ip().to_string(), address.port().to_string(), dir.join("data"));
     let file = run_tool(&["backup", "-q", "--host", &host, "--port", &port, "--to"], dir);

@@ -37,6 +37,7 @@ use self::journal::Journal;
 use self::nodes::Nodes;
 use self::tenant::Tenant;
 use super::scenario::Report;
+use crate::process::SetOnDrop;
 use crate::rng::Rng;
 
 /// Rounds before the cluster is replaced. Keys migrate only when shards are added, and the shard
@@ -144,13 +145,4 @@ fn run_concurrently<'j>(
         all.filter_map(Result::err).collect()
     });
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
-}
-
-/// Sets the tenants' stop flag on drop, even if the thread panics because a node fails to start.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,11 +14,11 @@ use super::TIMEOUT;
 use super::client::Addresses;
 use super::journal::Journal;
 use crate::cluster::Cluster;
-use crate::node::binary;
 use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::resp::{Conn, Reply};
 use crate::rig::sharding_checks;
 use crate::scratch::{Medium, Scratch};
+use crate::tool;
 
 /// Number of nodes: one more than the replication factor, so that replicas can move.
 pub(super) const NODES: usize = 4;
@@ -193,8 +192,8 @@ impl<'j> Nodes<'j> {
     fn is_ready(&self, at: usize) -> Result<(), String> {
         let port = self.addresses.lock()[at].port().to_string();
         let words = ["health", "--ready", "--host", "127.0.0.1", "--port", &port];
-        let (output, said) = run(Command::new(binary()).args(words));
-        if output.status.success() { Ok(()) } else { Err(format!("node {at}: {said}")) }
+        let ran = tool::run(&words);
+        if ran.is_ok() { Ok(()) } else { Err(format!("node {at}: {}", ran.said())) }
     }
 
     /// Waits until the cluster is stable, kills all nodes and checks their files. Database 0 must
@@ -232,18 +231,13 @@ impl Drop for Nodes<'_> {
 }
 
 fn check_deeply(dir: &Path) -> Result<(), String> {
-    let (output, said) = run(Command::new(binary()).args(["check", "--deep", "--dir"]).arg(dir));
+    let checked = tool::check_deep(dir);
     // Exit code 1 means that the next start repairs something, which is normal after a kill. But a
     // ready node must have all artifacts.
-    match matches!(output.status.code(), Some(0 | 1)) && !said.contains("is not here") {
+    match matches!(checked.code, Some(0 | 1)) && !checked.said().contains("is not here") {
         true => Ok(()),
-        false => Err(format!("cairn check --deep ends with {}: {said}", output.status)),
+        false => {
+            Err(format!("cairn check --deep ends with {:?}: {}", checked.code, checked.said()))
+        }
     }
-}
-
-/// Runs a tool. Also returns its combined stdout and stderr as text.
-fn run(command: &mut Command) -> (Output, String) {
-    let output = command.output().expect("the cairn binary can be run");
-    let said = [&output.stdout[..], &output.stderr].concat();
-    (output, String::from_utf8_lossy(&said).trim().to_owned())
 }

@@ -1,6 +1,8 @@
 //! Values and databases that servers encode differently, or that Redis lacks. Tested against
 //! whichever redis-server version is in `PATH`.
 
+use std::process::Command;
+
 use super::*;
 use crate::shards::check;
 use cairn_tests::node::standalone_node;

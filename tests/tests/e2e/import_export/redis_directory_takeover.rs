@@ -4,6 +4,7 @@
 
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::process::Command;
 
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::process::{self, eventually};
@@ -297,7 +298,7 @@ fn a_load_that_is_killed_or_stopped_begins_again() {
     let lines = [vec!["INCR n"], vec![slow; 300]].concat();
     fs::write(&aof, commands(&lines)).expect("written");
     for signal in ["KILL", "TERM"] {
-        let mut node = command(&["--port", "0", "--memory", "64mb", "--dir", text(dir)]);
+        let mut node = tool::command(&["--port", "0", "--memory", "64mb", "--dir", text(dir)]);
         let mut node = node.stderr(Stdio::null()).spawn().expect("it runs");
         let holder = || fs::read_to_string(staging.join("cairn.lock")).unwrap_or_default();
         let earlier = holder();
@@ -411,7 +412,8 @@ fn import_gives_a_sharded_target_with_keys_the_result_of_an_aof() {
 fn import_reads_the_commands_after_a_preamble_whatever_the_files_name() {
     let (scratch, (_data, node)) = (recorded("6.2"), cairn_tests::node::standalone_node());
     let aof = fs::File::open(scratch.path().join("appendonly.aof")).expect("recorded");
-    let mut import = command(&["import", "-", "--quiet", "--to", &node.address().to_string()]);
+    let mut import =
+        tool::command(&["import", "-", "--quiet", "--to", &node.address().to_string()]);
     assert!(import.stdin(aof).status().expect("it runs").success());
     check_redis_6(node.address());
 

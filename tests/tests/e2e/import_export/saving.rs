@@ -1,11 +1,14 @@
 //! RDB files written by a running node: SAVE, BGSAVE, save points, shutdown, and `redis-cli --rdb`.
 
+use std::process::{Command, Output};
+
+use super::redis_directory_takeover::{check_redis_8, copy_of, names, recorded, with_aof};
 use cairn_tests::artifacts;
 use cairn_tests::cluster::Cluster;
+use cairn_tests::node::binary;
 use cairn_tests::node::standalone_node;
 use cairn_tests::process::{self, eventually};
 
-use super::redis_directory_takeover::{check_redis_8, copy_of, names, recorded, with_aof};
 use super::*;
 use crate::databases::pipeline;
 use crate::shards::{call_text, check};
