@@ -23,6 +23,8 @@ Options = Mapping[str, object]
 
 _NO_OPTIONS: Options = {}
 _UNAVAILABLE = (OSError, ReplyError)
+# The same as in tests/src/node_log.rs.
+_FAULTS = re.compile(" panicked| is void| is damaged|: run `cairn check --deep`")
 _given_ports: set[int] = set()
 
 
@@ -212,8 +214,8 @@ class Node(Server):
         return self.info("role") == "master"
 
     def check_log(self) -> None:
-        found = [line for line in self.log().splitlines() if re.search(" panicked| is void", line)]
-        check(not found, f"{self.name} logged a panic or an aborted operation: {found[:1]}")
+        found = [line for line in self.log().splitlines() if _FAULTS.search(line)]
+        check(not found, f"{self.name} logged a fault: {found[:1]}")
 
     def __exit__(self, failure: object, *_: object) -> None:
         with ExitStack() as stack:
@@ -227,7 +229,7 @@ class Cluster:
     """Nodes that form a cluster, or one standalone node.
 
     As a context manager it waits until they serve. On exit, it checks that none has exited or
-    panicked. `node` makes each node from its directory, its options and `arguments`.
+    logged a fault. `node` makes each node from its directory, its options and `arguments`.
     """
 
     def __init__(
