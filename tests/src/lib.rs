@@ -13,7 +13,7 @@
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
 //!   [`bench`] (loading, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
-//!   [`transactions`] (strict serializability), [`rig`] (fault injection in network namespaces),
+//!   [`transactions`] (strict serializability), [`fault_injection`] (in network namespaces),
 //!   [`continuous_backup`] (S3 servers, and restores against a model).
 //!
 //! This crate runs the server only as a process. Tests that link it are in `tests/sim`.
@@ -28,6 +28,7 @@ pub mod cluster;
 pub mod continuous_backup;
 pub mod crash_writers;
 pub mod external_programs;
+pub mod fault_injection;
 pub mod full_cache;
 pub mod generate;
 pub mod history;
@@ -44,7 +45,6 @@ pub mod process;
 pub mod queue_workload;
 pub mod redis_process;
 pub mod resp;
-pub mod rig;
 pub mod rng;
 pub mod scratch;
 pub mod soak;

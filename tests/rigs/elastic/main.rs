@@ -16,7 +16,7 @@ mod redis;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, conditions};
-use cairn_tests::rig::faults::distribution;
+use cairn_tests::fault_injection::faults::distribution;
 use cairn_tests::scratch::Medium;
 
 use clients::Writers;

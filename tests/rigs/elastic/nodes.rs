@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, call_ok, call_retrying, layout};
+use cairn_tests::fault_injection::sharding_checks::{is_settled, placement};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::ports::{self, PEER_PORT_OFFSET};
-use cairn_tests::rig::sharding_checks::{is_settled, placement};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::dataset::Dataset;

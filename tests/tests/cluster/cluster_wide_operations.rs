@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, call_retrying, layout, open};
+use cairn_tests::fault_injection::faults::interrupted_operations::{
+    CoordinatorFault, Operation, interrupt,
+};
+use cairn_tests::fault_injection::scenario::{Scenario, Setup};
+use cairn_tests::fault_injection::sharding_checks::key_of_each;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::SetOnDrop;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::rig::faults::interrupted_operations::{CoordinatorFault, Operation, interrupt};
-use cairn_tests::rig::scenario::{Scenario, Setup};
-use cairn_tests::rig::sharding_checks::key_of_each;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::{Medium, Scratch};
 

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, call_retrying, layout};
+use cairn_tests::fault_injection::sharding_checks::key_of_each;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::rig::sharding_checks::key_of_each;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::layout_changes::{ask, assert_has, data_shards, host_of, one_shard_per_node};

@@ -7,11 +7,11 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::artifacts;
 use cairn_tests::cluster::{await_sharded, call_ok, open};
+use cairn_tests::fault_injection::faults::transactions;
+use cairn_tests::fault_injection::scenario::{Scenario, Setup};
+use cairn_tests::fault_injection::switch::Link;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
-use cairn_tests::rig::faults::transactions;
-use cairn_tests::rig::scenario::{Scenario, Setup};
-use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use cairn_protocol::slot::slot_of;
 use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, call_retrying, layout, open};
+use cairn_tests::fault_injection::sharding_checks::{Ballast, check_keys, key_of_each};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::pool_inspection;
 use cairn_tests::process::eventually;
-use cairn_tests::rig::sharding_checks::{Ballast, check_keys, key_of_each};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 

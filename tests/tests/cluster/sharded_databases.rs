@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, call_retrying, layout, open};
+use cairn_tests::fault_injection::sharding_checks::key_of_each;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::rig::sharding_checks::key_of_each;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::layout_changes::{ask, assert_has, data_shards, host_of, one_shard_per_node, tool};

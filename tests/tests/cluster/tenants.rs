@@ -1,6 +1,6 @@
 //! A short, seeded subset of `cargo bench -p cairn-tests --bench faults -- --only tenants`.
 
-use cairn_tests::rig::tenants::{RigOptions, run};
+use cairn_tests::fault_injection::tenants::{RigOptions, run};
 use cairn_tests::rng::seeds;
 
 /// The first round migrates keys, and the second moves a replica.

@@ -9,8 +9,8 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::{DEFAULTS, Fault};
+use crate::fault_injection::scenario::Scenario;
 use crate::resp::Conn;
-use crate::rig::scenario::Scenario;
 use crate::scratch::Medium;
 use crate::{external_programs, process};
 

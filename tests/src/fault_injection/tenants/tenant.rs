@@ -16,7 +16,7 @@ use super::journal::Journal;
 use super::model::{Content, Family};
 use super::steps::{Change, Chooser, Step};
 use super::{TIMEOUT, audit};
-use crate::rig::scenario::Report;
+use crate::fault_injection::scenario::Report;
 use crate::rng::Rng;
 
 /// Number of steps before the first round, so that there are indexes, snapshots and branches to

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{DEFAULTS, Fault};
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::switch::Link;
 use crate::process;
 use crate::resp::Conn;
-use crate::rig::scenario::Scenario;
-use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault {

@@ -1,8 +1,8 @@
 //! Wall clocks that jump by an hour.
 
 use super::{DEFAULTS, Fault};
+use crate::fault_injection::scenario::Scenario;
 use crate::node::NodeOptions;
-use crate::rig::scenario::Scenario;
 use crate::wall_clock::{self, available};
 
 pub(super) static FAULTS: &[Fault] = &[

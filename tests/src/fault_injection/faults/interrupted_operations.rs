@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::{DEFAULTS, Fault, partitions};
 use crate::cluster::{await_sharded, call_ok, open};
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::switch::Link;
 use crate::process::eventually;
 use crate::resp::Reply;
-use crate::rig::scenario::Scenario;
-use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault {

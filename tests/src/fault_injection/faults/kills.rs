@@ -1,7 +1,7 @@
 //! Nodes are killed with `kill -9` and restarted.
 
 use super::{DEFAULTS, Fault};
-use crate::rig::scenario::Scenario;
+use crate::fault_injection::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader", rounds: 100, round: leader, ..KILLS },

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::{DEFAULTS, Fault, disks, network, partitions};
 use crate::cluster::{DISCONNECTED, call_retrying};
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::sharding_checks::placement;
 use crate::process;
-use crate::rig::scenario::Scenario;
-use crate::rig::sharding_checks::placement;
 use crate::scratch::Medium;
 
 pub(super) static FAULTS: &[Fault] = &[

@@ -1,8 +1,8 @@
 //! Network partitions.
 
 use super::{DEFAULTS, Fault};
-use crate::rig::scenario::Scenario;
-use crate::rig::switch::Link;
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader, UDP only", rounds: 10, round: leader_udp, ..PARTITIONS },

@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::shards::{cut_off_any, kill_any, pause_any};
 use super::{DEFAULTS, Fault};
 use crate::cluster::{await_sharded, call_retrying};
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::transaction_clients::TransactionClients;
 use crate::node::{Node, NodeOptions};
 use crate::process::eventually;
-use crate::rig::scenario::Scenario;
-use crate::rig::transaction_clients::TransactionClients;
 use crate::scratch::{Medium, Scratch};
 use crate::tool;
 

@@ -1,6 +1,6 @@
 //! Checks that a cluster loses, invents and reorders nothing, and recovers promptly, under kills,
 //! pauses, partitions, a bad network, clock skew, and an empty, full or failing disk. Runs all
-//! faults of `cairn_tests::rig` and prints a table.
+//! faults of `cairn_tests::fault_injection` and prints a table.
 //!
 //! `cargo bench -p cairn-tests --bench faults -- [--only NAME] [--rounds N] [--seed N] [--list]`:
 //! `--only` takes part of a name, such as `kills` or `partitions/ring`. All but `tenants` need root
@@ -9,10 +9,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use cairn_tests::rig::faults::{all, distribution};
-use cairn_tests::rig::namespaces::Namespaces;
-use cairn_tests::rig::scenario::Report;
-use cairn_tests::rig::tenants::{self, RigOptions};
+use cairn_tests::fault_injection::faults::{all, distribution};
+use cairn_tests::fault_injection::namespaces::Namespaces;
+use cairn_tests::fault_injection::scenario::Report;
+use cairn_tests::fault_injection::tenants::{self, RigOptions};
 use cairn_tests::rng::fresh_seed;
 
 /// Name and default rounds of the rig that checks indexes, databases and artifacts against a model.

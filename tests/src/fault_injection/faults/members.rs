@@ -1,7 +1,7 @@
 //! Membership changes, rolling restarts, and members that restart with an empty disk.
 
 use super::{DEFAULTS, Fault};
-use crate::rig::scenario::Scenario;
+use crate::fault_injection::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "rolling restart", rounds: 5, round: rolling, ..MEMBERS },

@@ -14,9 +14,9 @@ use super::TIMEOUT;
 use super::client::Addresses;
 use super::journal::Journal;
 use crate::cluster::Cluster;
+use crate::fault_injection::sharding_checks;
 use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::resp::{Conn, Reply};
-use crate::rig::sharding_checks;
 use crate::scratch::{Medium, Scratch};
 use crate::tool;
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::{DEFAULTS, Fault};
+use crate::fault_injection::scenario::Scenario;
+use crate::fault_injection::switch::Link;
 use crate::process;
-use crate::rig::scenario::Scenario;
-use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "loss 1 %", round: |s, _| with(s, lossy(10)), ..NETWORK },

@@ -1,7 +1,7 @@
 //! A leader is paused without noticing, as in a suspended machine.
 
 use super::{DEFAULTS, Fault};
-use crate::rig::scenario::Scenario;
+use crate::fault_injection::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader 1 s", rounds: 10, round: |s, _| stop(s, 1000), ..PAUSES },
