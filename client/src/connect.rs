@@ -21,6 +21,12 @@ const KEEPALIVE_RETRIES: u32 = 3;
 
 /// Connects and performs the handshake, both within the connect timeout.
 pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket, Error> {
+    check_address(address, options)?;
+    establish_with(open(address, options), address, options).await
+}
+
+/// Rejects an address that [`open`] must not be given.
+pub(crate) fn check_address(address: &str, options: &Options) -> Result<(), Error> {
     // Reject URLs early: a connection error would print the password.
     if address.contains("://") || address.contains('@') && !address.starts_with('/') {
         return Err(Error::Usage(
@@ -30,7 +36,7 @@ pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket
     if address.starts_with('/') && options.tls.is_some() {
         return Err(Error::Usage("TLS over a Unix socket is not supported".into()));
     }
-    establish_with(open(address, options), address, options).await
+    Ok(())
 }
 
 /// Like [`establish`], but the caller opens the socket.

@@ -37,6 +37,7 @@ mod options;
 mod own_writes;
 mod pipeline;
 mod pipeline_replies;
+mod raw_connection;
 mod reconnect;
 #[cfg(feature = "redis")]
 pub mod redis;
@@ -69,6 +70,7 @@ pub use mapping::Mapping;
 pub use options::Options;
 pub use pipeline::Pipeline;
 pub use pipeline_replies::FromReplies;
+pub use raw_connection::RawConnection;
 pub use reply::{FromValue, List, Pairs};
 #[cfg(feature = "tower-sessions")]
 pub use session_store::Sessions;

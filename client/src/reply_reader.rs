@@ -15,7 +15,7 @@ const READ_BYTES: usize = 16 << 10;
 const LARGE_BULK_BYTES: usize = 32 << 10;
 
 pub(crate) struct Incoming {
-    reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
+    pub(crate) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     limits: Limits,
     decoder: ValueDecoder,
     /// Whether the decoder holds a partial reply.
@@ -82,6 +82,14 @@ impl Incoming {
 
     /// Reads more bytes after [`Incoming::decode`] returned `None`. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<(), Error> {
+        match self.read_more().await.map_err(connection_lost)? {
+            0 => Err(connection_lost(io::ErrorKind::UnexpectedEof.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Incoming::fill`], but returns the number of new bytes, which is 0 at EOF.
+    pub(crate) async fn read_more(&mut self) -> io::Result<usize> {
         self.buf.drain(..self.taken);
         self.taken = 0;
         if self.buf.is_empty() {
@@ -92,10 +100,17 @@ impl Incoming {
             Some((bytes, len)) => (*len - bytes.len(), bytes),
             None => (usize::MAX, &mut self.buf),
         };
-        match self.reader.read_buf(&mut into.limit(max_bytes)).await.map_err(connection_lost)? {
-            0 => Err(connection_lost(io::ErrorKind::UnexpectedEof.into())),
-            _ => Ok(()),
-        }
+        self.reader.read_buf(&mut into.limit(max_bytes)).await
+    }
+
+    /// Returns the bytes that are received but not decoded.
+    pub(crate) fn unread(&self) -> &[u8] {
+        &self.buf[self.taken..]
+    }
+
+    /// Skips bytes of [`Incoming::unread`].
+    pub(crate) fn consume(&mut self, len: usize) {
+        self.taken += len.min(self.unread().len());
     }
 
     /// Waits for the next reply or push. Cancel safe.

@@ -29,6 +29,7 @@ const SYSTEM_BUNDLES: [&str; 4] = [
 pub struct Tls {
     /// The wrapper keeps `Options` usable in `catch_unwind`.
     config: AssertUnwindSafe<Arc<ClientConfig>>,
+    server_name: Option<String>,
 }
 
 /// # Errors
@@ -63,7 +64,14 @@ impl Tls {
         let identity = CertifiedKey::from_der(certificates(chain)?, key, config.crypto_provider())
             .map_err(|error| unusable(chain, error))?;
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
-        Ok(config.into())
+        Ok(Self { server_name: self.server_name, ..config.into() })
+    }
+
+    /// Asks for and verifies this host name instead of the address's, as for a tunnel or an address
+    /// that is already resolved.
+    #[must_use]
+    pub fn server_name(self, name: impl Into<String>) -> Self {
+        Self { server_name: Some(name.into()), ..self }
     }
 
     /// Whether there is a client certificate.
@@ -72,13 +80,15 @@ impl Tls {
         self.config.client_auth_cert_resolver.has_certs()
     }
 
-    /// Performs the TLS handshake. The server's certificate must match the host of `address`.
+    /// Performs the TLS handshake. The server's certificate must match the server name, or else the
+    /// host of `address`.
     pub(crate) async fn connect(
         &self,
         address: &str,
         stream: TcpStream,
     ) -> io::Result<TlsStream<TcpStream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = self.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.trim_matches(['[', ']'])).map_err(io::Error::other)?;
         TlsConnector::from(self.config.clone()).connect(name.to_owned(), stream).await
     }
@@ -86,13 +96,16 @@ impl Tls {
 
 impl From<ClientConfig> for Tls {
     fn from(config: ClientConfig) -> Self {
-        Self { config: AssertUnwindSafe(Arc::new(config)) }
+        Self { config: AssertUnwindSafe(Arc::new(config)), server_name: None }
     }
 }
 
 impl Clone for Tls {
     fn clone(&self) -> Self {
-        Self { config: AssertUnwindSafe(self.config.clone()) }
+        Self {
+            config: AssertUnwindSafe(self.config.clone()),
+            server_name: self.server_name.clone(),
+        }
     }
 }
 
