@@ -309,7 +309,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
     signals::ignore_sighup_and_sigxfsz()?;
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(
-            "{name} in the environment is not an option and is ignored: see cairn --help"
+            "{name} in the environment is not an option and is ignored: see cairn --help-all"
         );
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());

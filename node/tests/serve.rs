@@ -26,7 +26,7 @@ fn settings(dir: &Path, flags: &[&str]) -> Settings {
     let dir = dir.display().to_string();
     let fixed = ["cairn", "--dir", &dir, "--port", "0", "--memory", "256mb"];
     let args = fixed.iter().chain(flags).map(Into::into);
-    match parse_command_line(args) {
+    match parse_command_line(args, std::io::empty(), std::convert::identity) {
         Ok(Invocation::Server(settings)) => *settings,
         other => panic!("{flags:?} gives {other:?}"),
     }

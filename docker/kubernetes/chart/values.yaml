@@ -22,7 +22,7 @@ shards: 1
 shardDatabases: []
 # Replication factor when there are several shards.
 replicasPerShard: 3
-# Extra options from `cairn --help`, for example { maxmemory-policy: allkeys-lru }.
+# Extra options from `cairn --help-all`, for example { maxmemory-policy: allkeys-lru }.
 options: {}
 
 auth:

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cairn_cluster::membership::shards::backup_messages::{Report, UploaderRequest};
-use cairn_config::{BackupArgs, Backups, ConnectArgs};
 use cairn_host::units::{human_bytes, utc_name};
 use cairn_host::{clock, entropy};
 use cairn_protocol::resp::Value;
@@ -18,8 +17,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
 use super::repository::Repository;
-use super::resp_client::Client;
-use super::{compat, eprint_line, print_line, replies, restore, uploader};
+use super::{eprint_line, print_line, replies, restore, uploader};
+use crate::args::{BackupArgs, Backups, ConnectArgs};
+use crate::connection::Client;
 
 /// Reply timeout. The node may first have to checkpoint and find the leader.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -40,7 +40,7 @@ const UNFINISHED: &str = ".unfinished-";
 pub fn backup(args: &BackupArgs) -> Result<(), String> {
     let repository = match &args.to {
         Backups::File(dir) => return backup_to_file(args, dir.as_deref()),
-        Backups::Repository(repository) => Repository::open(repository)?,
+        Backups::Repository(location) => Repository::open(location, args.key.read()?)?,
     };
     match (args.list, args.follow) {
         (true, _) => restore::list(&repository, None),
@@ -75,7 +75,7 @@ fn backup_to_file(args: &BackupArgs, dir: Option<&Path>) -> Result<(), String> {
     if let Some(file) = file {
         print_line(&file.finish(header.begun_ms)?.display().to_string());
     }
-    // An older node cannot record the backup's age.
+    // The backup is complete, even if the node cannot record its age.
     let report =
         Report { restorable_ms: Some(header.begun_ms), is_last: true, ..Report::default() };
     let _ = BackupSession::connect(&args.node)
@@ -205,7 +205,7 @@ impl BackupSession {
     /// Starts the backup and returns its number of chunks.
     pub(super) fn begin(&mut self) -> Result<u64, String> {
         self.0.send(&[b"CAIRN.BACKUP", b"BEGIN"])?;
-        let header = self.receive()?;
+        let header = self.0.receive_ok()?;
         replies::number(&header, "pieces").ok_or_else(|| {
             format!("{} answers CAIRN.BACKUP BEGIN with {header:?}", self.0.address())
         })
@@ -217,17 +217,6 @@ impl BackupSession {
 
     fn request_chunk(&mut self) -> Result<(), String> {
         self.0.send(&[b"CAIRN.BACKUP", b"NEXT"])
-    }
-
-    /// Reads the next reply, converting an error reply to `Err`.
-    fn receive(&mut self) -> Result<Value, String> {
-        match self.0.receive()? {
-            Value::Error(text) => {
-                compat::check_backup_support(self.0.address(), &text)?;
-                Err(self.0.error_message(&text))
-            }
-            value => Ok(value),
-        }
     }
 }
 
@@ -255,7 +244,7 @@ impl<'a> Stream<'a> {
     }
 
     fn fetch(&mut self) -> Result<(), String> {
-        (self.chunk, self.at) = match self.node.receive()? {
+        (self.chunk, self.at) = match self.node.0.receive_ok()? {
             Value::Bulk(chunk) => (chunk, 0),
             Value::Null => return Ok(()),
             other => {

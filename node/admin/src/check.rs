@@ -7,7 +7,6 @@ use std::path::Path;
 use cairn_cluster::artifacts::crc32_of;
 use cairn_cluster::artifacts::file_store::tiers_of;
 use cairn_cluster::membership::identity;
-use cairn_config::CheckArgs;
 use cairn_engine::check_indexes;
 use cairn_host::lock_file::LockFile;
 use cairn_host::units::human_bytes;
@@ -20,6 +19,7 @@ use cairn_store::log::{Log, LogError, Recovered};
 
 use super::files::{Files, incoming};
 use super::{Verdict, epoch_text, print_line, progress_bar};
+use crate::args::CheckArgs;
 
 /// The results of the check.
 #[derive(Default)]

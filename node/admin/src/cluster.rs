@@ -6,14 +6,14 @@ use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use cairn_config::{ClusterArgs, ConnectArgs};
 use cairn_host::units::human_bytes;
 use cairn_protocol::resp::Value as Reply;
 use serde_json::Value;
 
 use self::progress::{Progress, advice, remaining};
-use super::resp_client::Client;
-use super::{compat, eprint_line, print_line};
+use super::{eprint_line, print_line};
+use crate::args::{ClusterAction, ClusterArgs, ConnectArgs};
+use crate::connection::Client;
 
 /// Reply timeout. The node may first have to find the coordinator.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,53 +25,56 @@ const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// # Errors
 /// The node is unreachable or returns an error.
 pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
-    let mut node = Client::connect(&args.node, REPLY_TIMEOUT)?;
-    if args.order[0] == "status" {
-        let status = status(&mut node)?;
-        match args.json {
-            true => print_line(&format!("{status:#}")),
-            false => print_line(text(&status).trim_end()),
+    let mut node =
+        Poller { client: Client::connect(&args.node, REPLY_TIMEOUT)?, server: &args.node };
+    match &args.action {
+        ClusterAction::Status { json } => {
+            let status = status(&mut node.client)?;
+            print_line(if *json { format!("{status:#}") } else { text(&status) }.trim_end());
+            Ok(())
         }
-        return Ok(());
-    }
-    if args.order[0] == "rebalance" {
-        return await_rebalance(&mut Poller { client: node, server: &args.node });
-    }
-    if matches!(&*args.order[0], "shards" | "shard-db") {
-        confirm_sharding(&status(&mut node)?, args)?;
-    }
-    let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
-    let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
-    let mut done = String::new();
-    if let Reply::Simple(text) = node.call(&words)? {
-        print_line(&text);
-        done = text;
-    }
-    let mut node = Poller { client: node, server: &args.node };
-    match &args.order[..] {
-        [order, db] if order == "shard-db" => await_database(&mut node, db),
-        [order, count, ..] if order == "shards" => {
+        ClusterAction::Shards { count, databases, yes } => {
+            confirm_sharding(&status(&mut node.client)?, databases, *yes)?;
+            let mut words = vec!["shards", count];
+            words.extend((!databases.is_empty()).then_some("databases"));
+            let done = node.request(&words, databases)?;
             // The reply to `auto` has the count if it changes.
             let chosen = done.split_once("resharding to ").and_then(|(_, it)| it.split(' ').next());
-            chosen
-                .unwrap_or(count)
-                .parse()
-                .map_or(Ok(()), |count| await_resharding(&mut node, count))
+            let count = chosen.unwrap_or(count).parse();
+            count.map_or(Ok(()), |count| await_resharding(&mut node, count))
         }
-        [order, lost @ ..] if order == "discard" => await_replacement(&mut node, lost),
-        [order, drained] if order == "drain" => {
+        ClusterAction::ShardDb { db, yes } => {
+            confirm_sharding(&status(&mut node.client)?, std::slice::from_ref(db), *yes)?;
+            node.request(&["shard-db", db], &[])?;
+            await_database(&mut node, db)
+        }
+        ClusterAction::Discard { shards } => {
+            node.request(&["discard"], shards)?;
+            await_replacement(&mut node, shards)
+        }
+        ClusterAction::Drain { node: name } => {
+            let done = node.request(&["drain", name], &[])?;
             // The reply has the node's id, however the node was specified.
             let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
-            await_empty(&mut node, number.unwrap_or(drained), drained)
+            await_empty(&mut node, number.unwrap_or(name), name)
         }
-        _ => Ok(()),
+        ClusterAction::Rebalance => await_rebalance(&mut node),
+        ClusterAction::Replicas { count } => node.request(&["replicas", count], &[]).map(drop),
+        ClusterAction::Undrain { node: name } => node.request(&["undrain", name], &[]).map(drop),
+        ClusterAction::AcceptCopies => node.request(&["accept-copies"], &[]).map(drop),
+        ClusterAction::Move { shard, from, to } => {
+            node.request(&["move", shard, from, to], &[]).map(drop)
+        }
     }
 }
 
 /// Names the commands that sharding would reject, and asks at a terminal whether to proceed.
-fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
-    let databases = args.order.iter().skip(if args.order[0] == "shards" { 3 } else { 1 });
-    let warnings = databases.map(|db| {
+fn confirm_sharding(
+    status: &Value,
+    databases: &[String],
+    is_confirmed: bool,
+) -> Result<(), String> {
+    let warnings = databases.iter().map(|db| {
         cross_slot_warning(status, db).unwrap_or_else(|| {
             format!(
                 "In database {db}, scripts, blocking commands and a few others will need \
@@ -83,7 +86,7 @@ fn confirm_sharding(status: &Value, args: &ClusterArgs) -> Result<(), String> {
         cross_slot_warning(status, "0").into_iter().chain(warnings).collect();
     warnings.iter().for_each(|warning| eprint_line(warning));
     if warnings.is_empty()
-        || args.is_confirmed
+        || is_confirmed
         || !io::stdin().is_terminal()
         || !io::stderr().is_terminal()
     {
@@ -122,13 +125,22 @@ fn status(node: &mut Client) -> Result<Value, String> {
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.address()))
 }
 
-/// Reads the status while a change is in progress.
+/// Requests a change, and reads the status while it is in progress.
 struct Poller<'a> {
     client: Client,
     server: &'a ConnectArgs,
 }
 
 impl Poller<'_> {
+    /// Sends `CAIRN.CLUSTER` with `words` and `list`. Prints and returns the reply.
+    fn request(&mut self, words: &[&str], list: &[String]) -> Result<String, String> {
+        let words = ["CAIRN.CLUSTER"].iter().chain(words).map(|word| word.as_bytes());
+        let words: Vec<&[u8]> = words.chain(list.iter().map(String::as_bytes)).collect();
+        let Reply::Simple(text) = self.client.call(&words)? else { return Ok(String::new()) };
+        print_line(&text);
+        Ok(text)
+    }
+
     /// Reconnects once, since a node with a Sentinel port closes its clients during a long election.
     fn status(&mut self) -> Result<Value, String> {
         let polled = status(&mut self.client).or_else(|_| {
@@ -309,10 +321,7 @@ fn text(status: &Value) -> String {
         let slots = shard["slots"].as_array().into_iter().flatten();
         let count = slots.map(|run| run[1].as_u64().zip(run[0].as_u64()));
         let assigned: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
-        let (count, incoming) = match shard["slots_held"].as_u64() {
-            Some(held) => (held, assigned.saturating_sub(held)),
-            None => compat::slot_counts(shard, assigned),
-        };
+        let count = number(shard, "slots_held");
         let unknown = || "?".to_owned();
         let on: Vec<String> = shard["nodes"].as_array().into_iter().flatten().map(name).collect();
         let _ = writeln!(
@@ -321,7 +330,7 @@ fn text(status: &Value) -> String {
             number(shard, "shard"),
             shard["keys"].as_u64().map_or_else(unknown, |keys| keys.to_string()),
             shard["bytes"].as_u64().map_or_else(unknown, human_bytes),
-            incoming,
+            assigned.saturating_sub(count),
             name(&shard["leader"]),
             on.join(" "),
         );
@@ -367,7 +376,7 @@ mod tests {
                  "replicas": 2, "leads": 1, "answers": true, "is_draining": true},
             ],
             "shards": [{"shard": 3, "leader": "7", "nodes": ["7", "8"], "keys": 12, "bytes": 100,
-                        "slots": [[0, 9], [20, 20]], "coming": 4}],
+                        "slots": [[0, 9], [20, 20]], "slots_held": 7}],
         });
         let text = text(&status);
         let lines: Vec<Vec<&str>> =
@@ -377,7 +386,7 @@ mod tests {
         assert!(!text.contains("Shard 0"));
         let last = lines.last().expect("a shard");
         assert_eq!((last[0], last[1]), ("3", "12"));
-        assert!(last.ends_with(&["11", "4", "a:1,", "a:1", "8"]), "{last:?}");
+        assert!(last.ends_with(&["7", "4", "a:1,", "a:1", "8"]), "{last:?}");
         // A status of any shape must not cause a panic.
         assert!(super::text(&json!({})).starts_with("node"));
     }

@@ -10,16 +10,18 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster::membership::identity;
-use cairn_config::{DEV_VARIABLE, DevArgs, PEER_PORT_OFFSET, read_or_make_secret};
+use cairn_config::{DEV_VARIABLE, PEER_PORT_OFFSET, read_or_make_secret};
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_host::signals::Signals;
 use cairn_protocol::ids::ShardId;
 use cairn_replica::recovery::pool_path;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use tokio::task::spawn_blocking;
 
 use super::health::is_serving;
 use super::print_line;
+use crate::args::DevArgs;
 use cairn_host::child_node::CONSOLE_AT;
 
 /// Timeout for the cluster to form.
@@ -239,7 +241,8 @@ impl Nodes {
     async fn ready(&mut self, port: u16) -> Result<(), String> {
         let (start, mut backoff) = (clock::now(), Backoff::slow());
         for at in 0..self.0.len() {
-            while !is_serving(self.0[at].port) {
+            let port = self.0[at].port;
+            while !spawn_blocking(move || is_serving(port)).await.unwrap_or(false) {
                 for node in &mut self.0 {
                     if let Some(status) = node.ended() {
                         let tail = node.log_tail();

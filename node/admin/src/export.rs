@@ -10,8 +10,10 @@ use std::fs;
 use std::path::Path;
 
 use cairn_cluster::membership::identity;
-use cairn_config::{Durability, ExportArgs};
-use cairn_engine::{ExportStats, Omitted, Units, export as write_keys, read_shard_map};
+use cairn_config::Durability;
+use cairn_engine::{
+    ExportOptions, ExportStats, Omitted, Units, export as write_keys, read_shard_map,
+};
 use cairn_host::lock_file::LockFile;
 use cairn_host::temp_dir;
 use cairn_host::units::{human_bytes, utc_text};
@@ -28,6 +30,7 @@ use super::backup::{BackupSession, PartialFile, Stream};
 use super::files::Files;
 use super::restore::{RestoreError, restore_pools};
 use super::{eprint_line, progress_bar};
+use crate::args::ExportArgs;
 
 /// Describes a complete file that does not have its name yet.
 struct Written {
@@ -198,7 +201,8 @@ fn write(
     let (seconds, mut bytes) = ((now_ms / 1000).to_string(), 0);
     // These fields identify the writer. Redis requires none of them.
     let metadata = [("cairn-ver", env!("CARGO_PKG_VERSION")), ("ctime", seconds.as_str())];
-    let written = write_keys(shards, now_ms, &metadata, args.options, &mut |chunk, keys| {
+    let options = ExportOptions { server: args.server, databases: args.databases };
+    let written = write_keys(shards, now_ms, &metadata, options, &mut |chunk, keys| {
         progress(keys, total);
         bytes += chunk.len() as u64;
         out.write(chunk)

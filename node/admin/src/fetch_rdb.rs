@@ -6,7 +6,7 @@ use std::path::Path;
 
 use cairn_protocol::number::parse_u64;
 
-use super::resp_client::Client;
+use crate::connection::Client;
 
 const LINE_BYTES_MAX: usize = 64 << 10;
 
@@ -20,11 +20,13 @@ pub(super) fn fetch(mut client: Client) -> Result<(impl Read + use<>, u64), Stri
     let (address, mut line) = (client.address().to_owned(), b"\n".to_vec());
     // The server sends empty lines while it prepares the snapshot.
     while line == b"\n" {
-        line = client.read_line(LINE_BYTES_MAX).map_err(|error| format!("{address}: {error}"))?;
+        line.clear();
+        let read = client.read_line(&mut line, LINE_BYTES_MAX);
+        read.map_err(|error| client.disconnect_message(&error))?;
     }
     let line = line.trim_ascii_end();
     match line.strip_prefix(b"$").and_then(parse_u64) {
-        Some(len) => Ok((client.take(len), len)),
+        Some(len) => Ok((client.raw.take(len), len)),
         None if line.is_empty() => Err(format!("{address}: it closed the connection")),
         None => {
             Err(format!("{address}: {}", String::from_utf8_lossy(line).trim_start_matches("-ERR ")))

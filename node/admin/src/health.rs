@@ -4,12 +4,11 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use cairn_cluster::compat::NODE_REMOVED;
-use cairn_config::ConnectArgs;
-use cairn_protocol::resp::{Proto, Value, Writer};
+use cairn_protocol::resp::Value;
 
-use super::compat;
-use super::resp_client::{Client, Info, address_of, host_of, password, unexpected_message};
-use super::socket::Socket;
+use crate::args::{ConnectArgs, HealthArgs};
+use crate::connection::{Client, open};
+use crate::replies::Info;
 
 /// Timeout of each step of `health`.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,12 +43,13 @@ struct Reply {
 ///
 /// # Errors
 /// The check fails.
-pub fn health(args: &ConnectArgs) -> Result<(), String> {
+pub fn health(args: &HealthArgs) -> Result<(), String> {
+    let node = &args.node;
     if !args.ready && !args.safe_to_stop {
         // Send no password, so that a password change cannot fail the liveness check and get the
         // node restarted.
         let (user, password) = Default::default();
-        let probe = Probe(ConnectArgs { user, password, password_file: None, ..args.clone() });
+        let probe = Probe(ConnectArgs { user, password, password_file: None, ..node.clone() });
         return match probe.call(&[b"PING"])?.value {
             Value::Simple(text) if text == "PONG" => Ok(()),
             reply if has_error_code(&reply, &["NOAUTH", "NOPERM"]) => Ok(()),
@@ -58,7 +58,7 @@ pub fn health(args: &ConnectArgs) -> Result<(), String> {
     }
     // Read the password file only once: it may be a pipe.
     let probe =
-        Probe(ConnectArgs { password: password(args)?, password_file: None, ..args.clone() });
+        Probe(ConnectArgs { password: node.read_password()?, password_file: None, ..node.clone() });
     if args.ready {
         probe.conclude(probe.is_ready()?, "ready", "/ready")?;
     }
@@ -85,9 +85,10 @@ impl Probe {
     }
 
     fn unexpected(&self, reply: &Value) -> String {
-        let mut encoded = Vec::new();
-        reply.encode(&mut Writer::new(&mut encoded, Proto::Resp2));
-        unexpected_message(&address_of(&self.0), &encoded)
+        match reply {
+            Value::Error(text) => format!("{} answers {text}", self.0.address()),
+            _ => format!("{} gives an unexpected reply: it may not be a node", self.0.address()),
+        }
     }
 
     fn is_ready(&self) -> Result<Verdict, String> {
@@ -134,14 +135,14 @@ impl Probe {
         match status["why_unsafe_to_stop"].as_str() {
             Some(why) => Ok(Verdict::No(why.to_owned())),
             None if status["safe_to_stop"] == true => Ok(Verdict::Yes),
-            None => Err(compat::no_safe_to_stop_message(&address_of(&self.0))),
+            None => Err(self.unexpected(&reply.value)),
         }
     }
 
     /// Converts a verdict to the check's result. `what` names the checked state, and `path` is its
     /// HTTP route.
     fn conclude(&self, verdict: Verdict, what: &str, path: &str) -> Result<(), String> {
-        let (node, address) = (&self.0, address_of(&self.0));
+        let (node, address) = (&self.0, self.0.address());
         match verdict {
             Verdict::Yes => return Ok(()),
             Verdict::No(why) => return Err(format!("{address} is not {what}: {why}")),
@@ -152,7 +153,7 @@ impl Probe {
             true => "a password: give it with --requirepass or CAIRN_REQUIREPASS",
             false => "another password, or another user with --user or CAIRN_USER",
         };
-        match node.http_port.and_then(|port| passes_by_http(host_of(node), port, path).ok()) {
+        match node.http_port.and_then(|port| passes_by_http(&node.host, port, path).ok()) {
             Some(true) => Ok(()),
             Some(false) => Err(format!(
                 "{address} is not {what}, and reporting the reason requires {credentials}"
@@ -168,8 +169,9 @@ fn has_error_code(reply: &Value, codes: &[&str]) -> bool {
 
 /// Runs an HTTP probe and returns whether it passed.
 fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
-    let mut socket = Socket::connect(host, port, None, HEALTH_TIMEOUT)?;
-    let head = format!("GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n");
+    let server = ConnectArgs { host: host.to_owned(), port, ..ConnectArgs::default() };
+    let (mut socket, address) = (open(&server, HEALTH_TIMEOUT)?, server.address());
+    let head = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     socket.write_all(head.as_bytes())?;
     let mut reply = String::new();
     socket.take(64 << 10).read_to_string(&mut reply)?;
@@ -182,7 +184,7 @@ fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
 
 /// Extracts from INFO replication why the node is not ready.
 fn unready(info: &Info) -> Option<&str> {
-    info.field("unready").or_else(|| compat::unready(info)).filter(|why| !why.is_empty())
+    info.field("unready").filter(|why| !why.is_empty())
 }
 
 #[cfg(test)]
@@ -197,8 +199,8 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = silent.local_addr().expect("an address").port();
         let host = "127.0.0.1".to_owned();
-        let args = ConnectArgs { host, port, ready: true, ..ConnectArgs::default() };
-        let result = health(&args);
+        let node = ConnectArgs { host, port, ..ConnectArgs::default() };
+        let result = health(&HealthArgs { node, ready: true, safe_to_stop: false });
         assert_eq!(result, Err(format!("127.0.0.1:{port}: no answer within 2 s")));
     }
 
@@ -207,9 +209,6 @@ mod tests {
         for (text, why) in [
             ("raft_voter:1\r\nunready:\r\n", None),
             ("raft_voter:0\r\nunready:the disk is full\r\n", Some("the disk is full")),
-            // Older builds report only whether they are voters.
-            ("raft_voter:1\r\n", None),
-            ("raft_voter:0\r\n", Some("it is not a voter yet: it is still syncing")),
         ] {
             assert_eq!(unready(&Info::from(&Value::Bulk(text.into()))), why, "{text}");
         }

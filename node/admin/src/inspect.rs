@@ -8,7 +8,6 @@ mod text;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use cairn_config::InspectArgs;
 use cairn_host::lock_file::{LockError, LockFile};
 use cairn_raft::vote::Vote;
 use cairn_store::check::statistics::kind_name;
@@ -20,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::files::{Files, incoming};
 use super::{Verdict, print_line, progress_bar};
+use crate::args::InspectArgs;
 
 /// The results of the inspection.
 struct Findings {

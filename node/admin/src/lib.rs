@@ -8,17 +8,17 @@
 //! - `import` and `export` move data from and to Redis or Valkey.
 //! - `mcp`, `db`, `model` and `tenant` are only launched here; they live in `client/tools`.
 //!
-//! The other tools reach a server through `resp_client`; `compat` has their fallbacks for older
-//! builds.
+//! `args` has their command lines, and `connection` their way to a server.
 //!
 //! It knows a node's files and the client protocol, and must not know the server's internals.
 #![forbid(unsafe_code)]
 
+mod args;
 mod backup;
 mod check;
 mod client_tools;
 mod cluster;
-mod compat;
+mod connection;
 mod dev;
 mod export;
 mod fetch_rdb;
@@ -30,12 +30,11 @@ mod redis_cli;
 mod repair;
 mod replies;
 mod repository;
-mod resp_client;
 mod restore;
-mod socket;
 mod tls;
 mod uploader;
 
+pub use args::{CallArgs, Command};
 pub use backup::backup;
 pub use check::check;
 pub use client_tools::client_tool;

@@ -3,11 +3,11 @@
 use std::io::{self, BufRead, Read, Write};
 use std::time::Duration;
 
-use cairn_config::CallArgs;
 use cairn_protocol::resp::{Value, inline_split};
 
 use super::fetch_rdb;
-use super::resp_client::Client;
+use crate::args::CallArgs;
+use crate::connection::Client;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -23,8 +23,8 @@ pub fn call(args: &CallArgs) -> Result<(), String> {
     if let Some(db) = &args.db {
         client.call(&[b"SELECT", db.as_bytes()])?;
     }
-    if let Some(pattern) = &args.scan {
-        let filter = [b"MATCH", pattern.as_bytes()];
+    if args.scan {
+        let filter = [b"MATCH", args.pattern.as_bytes()];
         return client.scan(&filter, |_, keys| keys.into_iter().try_for_each(print));
     }
     let unreadable = |error: io::Error| format!("cannot read standard input: {error}");

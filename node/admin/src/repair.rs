@@ -10,7 +10,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_cluster::membership::identity::IdentityFile;
-use cairn_config::RepairArgs;
 use cairn_host::entropy;
 use cairn_host::file_ownership::{Owner, is_running_as_root};
 use cairn_host::lock_file::LockFile;
@@ -30,6 +29,7 @@ use cairn_store::pool::{Superblock, SuperblockCopy, inspect_superblocks};
 use super::check::placeholder_text;
 use super::files::Files;
 use super::{Verdict, print_line, progress_bar};
+use crate::args::RepairArgs;
 
 /// Directory names for the new log while it is written and once complete, and for the corrupt one.
 const UNFINISHED: &str = "log.unfinished";

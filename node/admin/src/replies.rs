@@ -27,3 +27,27 @@ pub(super) fn unsigned(reply: &Value) -> Option<u64> {
 pub(super) fn number(reply: &Value, name: &str) -> Option<u64> {
     field(reply, name).and_then(unsigned)
 }
+
+/// A reply to INFO. Any other reply has no fields.
+pub(super) struct Info(String);
+
+impl From<&Value> for Info {
+    fn from(reply: &Value) -> Info {
+        Info(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned())
+    }
+}
+
+impl Info {
+    /// Returns each field's name and value.
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.fields().find_map(|(field, value)| (field == name).then_some(value))
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.field(name)?.trim().parse().ok()
+    }
+}

@@ -1,8 +1,8 @@
-//! The tools' TLS configuration.
+//! The tools' TLS policy, which is more lenient than the client library's on this machine.
 
 use std::sync::Arc;
 
-use cairn_config::TlsArgs;
+use cairn_client::Tls;
 use cairn_transport::tls::{certificates_in, key_in};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,8 +12,10 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+use crate::args::TlsArgs;
+
 /// Builds the client TLS configuration. `is_loopback` describes the server's address.
-pub(super) fn client_config(tls: &TlsArgs, is_loopback: bool) -> Result<ClientConfig, String> {
+pub(super) fn client_config(tls: &TlsArgs, is_loopback: bool) -> Result<Tls, String> {
     let provider = Arc::new(ring_provider::default_provider());
     let chain = match &tls.cacert {
         Some(file) => {
@@ -40,11 +42,12 @@ pub(super) fn client_config(tls: &TlsArgs, is_loopback: bool) -> Result<ClientCo
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let (Some(cert), Some(key)) = (&tls.cert, &tls.key) else {
-        return Ok(builder.with_no_client_auth());
+        return Ok(builder.with_no_client_auth().into());
     };
     let chain = certificates_in(cert).map_err(|error| error.to_string())?;
-    let key = key_in(key, &tls.key_pass).map_err(|error| error.to_string())?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())
+    let key = key_in(key, tls.key_pass.as_deref().unwrap_or_default())
+        .map_err(|error| error.to_string())?;
+    builder.with_client_auth_cert(chain, key).map(Tls::from).map_err(|error| error.to_string())
 }
 
 /// Verifies the server's certificate. Over loopback the name is not checked, because health checks

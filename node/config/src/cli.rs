@@ -1,104 +1,28 @@
-//! The command line, built from the table of options.
+//! The server's command line, built from the table of options. The caller adds the subcommands.
 
 use std::ffi::{OsStr, OsString};
+use std::io::Read;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::backup::{
-    BackupArgs, RestoreArgs, backup_args, backup_command, restore_args, restore_command,
-};
-use super::client_tools::{ClientToolArgs, client_tool_args, client_tool_commands};
-use super::cluster::{ClusterArgs, cluster_args, cluster_command};
-use super::connect_args::{
-    ConnectArgs, health_args, health_command, node_args, own_settings, tls_args,
-};
-use super::import::{
-    ExportArgs, ImportArgs, export_args, export_command, import_args, import_command,
-};
-use super::load::{ConfigError, FileValues, SourcedValue, settings_from};
-use super::options::{OPTIONS, OptionRow};
-use super::password_hint::{PasswordHint, gives_passwords};
-use super::redis::flags::{SplitCommandLine, is_invoked_as};
-use super::redis_cli::{CallArgs, call_args};
-use super::settings::Settings;
-use super::values::{memory_value, or_auto, path, text_value};
-use super::{protections, redis};
-use crate::versions;
+use crate::load::{ConfigError, FileValues, SourcedValue, settings_from};
+use crate::options::{OPTIONS, OptionRow};
+use crate::password_hint::{PasswordHint, gives_passwords};
+use crate::redis::flags::SplitCommandLine;
+use crate::settings::Settings;
+use crate::values::{path, text_value};
+use crate::{protections, redis, versions};
 
-/// The parsed subcommand and its arguments.
+/// What a command line asks for.
 #[derive(Debug)]
 pub enum Invocation {
     /// Serve clients.
     Server(Box<Settings>),
-    /// Verify a pool offline.
-    Check(CheckArgs),
-    /// Describe the contents of a node's directory.
-    Inspect(InspectArgs),
-    /// Salvage a corrupt log.
-    Repair(RepairArgs),
-    /// Probe a running node's liveness or readiness.
-    Health(ConnectArgs),
-    /// Send one command, as `redis-cli`.
-    Call(CallArgs),
-    /// Run a cluster on this machine.
-    Dev(DevArgs),
-    /// Show or change the placement of shards and replicas.
-    Cluster(ClusterArgs),
-    /// Take a backup of a running node.
-    Backup(BackupArgs),
-    /// Create a node from a backup.
-    Restore(RestoreArgs),
-    /// Move data from Redis or Valkey into a running node.
-    Import(Box<ImportArgs>),
-    /// Write a point-in-time RDB file.
-    Export(ExportArgs),
-    /// Run a client tool: `mcp`, `db`, `model` or `tenant`.
-    ClientTool(Box<ClientToolArgs>),
-}
-
-/// Arguments of `cairn check`.
-#[derive(Debug)]
-pub struct CheckArgs {
-    /// The node's directory.
-    pub dir: PathBuf,
-    /// Read every value and verify its checksum too.
-    pub deep: bool,
-}
-
-/// Arguments of `cairn inspect`.
-#[derive(Debug)]
-pub struct InspectArgs {
-    /// The node's directory.
-    pub dir: PathBuf,
-    /// Look at superblocks and files only, in O(1).
-    pub summary: bool,
-    /// Print JSON.
-    pub json: bool,
-}
-
-/// Arguments of `cairn repair`.
-#[derive(Debug)]
-pub struct RepairArgs {
-    /// The node's directory.
-    pub dir: PathBuf,
-    /// Discard unrecoverable data instead of only reporting it.
-    pub accept_loss: bool,
-}
-
-/// Arguments of `cairn dev`.
-#[derive(Debug)]
-pub struct DevArgs {
-    /// Number of nodes.
-    pub nodes: u16,
-    /// The first node's port; the others use consecutive ports.
-    pub port: u16,
-    /// The parent of the nodes' data directories.
-    pub dir: PathBuf,
-    /// Each node's `--memory` value.
-    pub memory: String,
+    /// Run one of the caller's subcommands.
+    Subcommand(ArgMatches),
 }
 
 /// Why the command line yields no [`Invocation`].
@@ -114,33 +38,55 @@ pub enum CommandLineError {
 const ABOUT: &str = "Cairn: a Redis-compatible key-value server whose data lives in persistent memory.\nA node \
 restarts with all its data, and acknowledges a write once it is durable.";
 
-const AFTER: &str = "\
-Bytes take units: k, m, g, t (powers of 1000) and kb, mb, gb, tb or Ki, Mi, Gi, Ti (powers of 1024).
-Every option is also an environment variable (in brackets above) and a key of the TOML file given
-with --config. Precedence, highest first: flag, environment, file, default.
-Redis's flags and a redis.conf are also accepted. A redis.conf overrides the environment.
+/// The options that `--help` shows, each with a summary. `--help-all` has the table's full texts.
+const COMMON_OPTIONS: [(&str, &str); 13] = [
+    ("dir", "Data directory"),
+    ("memory", "Memory limit for all data, such as 8gb"),
+    ("maxmemory-policy", "What to evict when full, such as allkeys-lru"),
+    ("durability", "Sync writes `always` or `everysec`"),
+    ("bind", "Address to listen on"),
+    ("port", "TCP port for the Redis protocol"),
+    ("http-port", "Port for the console, metrics and probes"),
+    ("join", "Peer addresses of a cluster"),
+    ("expect", "Bootstrap a cluster of this many nodes"),
+    ("shards", "Initial number of shards"),
+    ("cluster-secret-file", "File with the secret that a cluster's nodes share"),
+    ("requirepass-file", "File with the password that clients must AUTH with"),
+    ("log-level", "debug, verbose, notice, warning or nothing"),
+];
 
+const EXAMPLES: &str = "\
 Examples:
   cairn                                       a node on 127.0.0.1:6379, data in ./cairn-data
   cairn --dir /dev/shm/cairn --memory 8gb     data in memory that outlives the process
   cairn --bind 0.0.0.0 --config cairn.toml    all interfaces; the password in the file
   cairn redis.conf --maxmemory 1gb            options as redis-server takes them
-  cairn check --dir ./cairn-data --deep       verify a stopped node's pool, every checksum
-  cairn inspect --dir ./cairn-data            show the structure of a pool and a log
-  cairn repair --dir ./cairn-data             show what is recoverable from a corrupt log
-  cairn health --port 6379                    exit code 0 when the node answers PING
   cairn dev --nodes 3                         a cluster on this machine, until Ctrl-C
-  cairn backup --to /backups                  back up a running node or cluster
-  cairn restore --from FILE --dir ./new-data  create a node from a backup
   cairn import redis://10.0.0.9:6379          import from Redis, Valkey or a dump.rdb
-  cairn export dump.rdb                       export for Redis or Valkey
-  cairn tenant create acme                    create a tenant and print its URL
-  cairn db diff ada/run1                      what a branch has changed
-  cairn model push tiny v2 ./checkpoint       a new version of a model
-  cairn mcp --db ada                          memories and files for an agent
 
+Every option is also an environment variable, such as CAIRN_MEMORY, and a key of the TOML file.
+`cairn COMMAND --help` describes a command.";
+
+const NOTES: &str = "\
+Precedence, highest first: flag, environment, file, default.
+Redis's flags and a redis.conf are also accepted. A redis.conf overrides the environment.
+Bytes take units: k, m, g, t (powers of 1000) and kb, mb, gb, tb or Ki, Mi, Gi, Ti (powers of 1024).
 Signals: SIGTERM and SIGINT finish accepted commands, checkpoint, and exit with 0. SIGHUP does nothing.";
 
+/// The variables that only subcommands read. They may share a node's environment.
+const SUBCOMMAND_VARIABLES: [&str; 11] = [
+    "CAIRN_USER",
+    "CAIRN_BACKUP_TO",
+    "CAIRN_BACKUP_KEY",
+    "CAIRN_BACKUP_KEY_FILE",
+    "CAIRN_BACKUP_KEEP",
+    "CAIRN_RESTORE_FROM",
+    "CAIRN_IMPORT_FROM",
+    "CAIRN_MCP_TOKEN",
+    "CAIRN_EMBEDDINGS",
+    "CAIRN_EMBEDDINGS_URL",
+    "CAIRN_EMBEDDINGS_KEY",
+];
 const CONFIG_VARIABLE: &str = "CAIRN_CONFIG";
 /// Environment variable that passes the pid of `cairn dev` to the nodes it starts.
 pub const DEV_VARIABLE: &str = "CAIRN_DEV_PID";
@@ -155,70 +101,34 @@ const IMAGE_DEFAULTS: [(&str, &str); 3] = [
     ("CAIRN_PROTECTED_MODE", "no"),
 ];
 
-const EXIT_CODES: &str = "\
-Exit codes, as fsck's: 0 clean; 1 no data lost, repaired at the next start; 4 corrupt; 8 could
-not be checked (no pool, a running node, a newer format); 2 usage error.
-Nothing is changed. Uses about half a percent of the pool's size in memory.";
-
 /// Reads the command line `args` (the program's name first) and the process's environment.
+/// `redis-server -` reads its directives from `input`.
 pub fn parse_command_line(
     args: impl IntoIterator<Item = OsString>,
+    input: impl Read,
+    add_subcommands: fn(Command) -> Command,
 ) -> Result<Invocation, CommandLineError> {
-    let mut args = args.into_iter().peekable();
-    if args.peek().is_some_and(|program| is_invoked_as(program, "cli")) {
-        return call_args(args).map(Invocation::Call).map_err(CommandLineError::Usage);
-    }
-    let line = SplitCommandLine::split(args, std::io::stdin()).map_err(CommandLineError::Config)?;
-    let matches = command().try_get_matches_from(&line.own).map_err(CommandLineError::Usage)?;
-    let serve = |matches: &ArgMatches| {
-        let settings = server_settings(matches, &line).map_err(CommandLineError::Config)?;
-        Ok(Invocation::Server(Box::new(settings)))
+    let line = SplitCommandLine::split(args, input).map_err(CommandLineError::Config)?;
+    let mut command = add_subcommands(command(line.own.iter().any(|word| word == "--help-all")));
+    let matches = command.try_get_matches_from_mut(&line.own).map_err(CommandLineError::Usage)?;
+    let own = match matches.subcommand() {
+        None => &matches,
+        Some(("server", own)) => own,
+        Some((name, _)) if line.file.is_some() => {
+            let advice = format!("name the file after the command: cairn {name} --config FILE");
+            return Err(CommandLineError::Usage(
+                command.error(ErrorKind::ArgumentConflict, advice),
+            ));
+        }
+        Some(_) => return Ok(Invocation::Subcommand(matches)),
     };
-    match matches.subcommand() {
-        Some((tool, _)) if tool != "server" && line.file.is_some() => {
-            let advice = format!("name the file after the command: cairn {tool} --config FILE");
-            Err(CommandLineError::Usage(command().error(ErrorKind::ArgumentConflict, advice)))
-        }
-        Some(("check", sub)) => Ok(Invocation::Check(check_args(sub))),
-        Some(("inspect", sub)) => Ok(Invocation::Inspect(inspect_args(sub))),
-        Some(("repair", sub)) => Ok(Invocation::Repair(repair_args(sub))),
-        Some(("health", sub)) => health_args(sub).map(Invocation::Health),
-        Some(("dev", sub)) => Ok(Invocation::Dev(dev_args(sub))),
-        Some(("cluster", sub)) => {
-            health_args(sub).map(|node| Invocation::Cluster(cluster_args(node, sub)))
-        }
-        Some(("backup", sub)) => backup_args(sub).map(Invocation::Backup),
-        Some(("restore", sub)) => restore_args(sub).map(Invocation::Restore),
-        Some(("import", sub)) => import_invocation(sub),
-        Some(("export", sub)) => {
-            health_args(sub).map(|node| Invocation::Export(export_args(node, sub)))
-        }
-        Some(("mcp" | "db" | "model" | "tenant", sub)) => {
-            client_tool_args(&matches, sub).map(|args| Invocation::ClientTool(Box::new(args)))
-        }
-        Some((_, sub)) => serve(sub),
-        None => serve(&matches),
-    }
+    let settings = server_settings(own, &line).map_err(CommandLineError::Config)?;
+    Ok(Invocation::Server(Box::new(settings)))
 }
 
-/// Errors omit the source, which may contain a password.
-fn import_invocation(matches: &ArgMatches) -> Result<Invocation, CommandLineError> {
-    let node = health_args(matches)?;
-    let own = own_settings(matches).unwrap_or_else(|_| Settings::defaults());
-    let args = import_args(node, tls_args(matches, own.tls), matches);
-    let args = args.map_err(|why| {
-        let mut command = command();
-        let import = command.find_subcommand_mut("import").expect("`import` is a subcommand");
-        CommandLineError::Usage(import.error(ErrorKind::ValueValidation, why))
-    })?;
-    Ok(Invocation::Import(Box::new(args)))
-}
-
-pub(super) fn server_settings(
-    matches: &ArgMatches,
-    line: &SplitCommandLine,
-) -> Result<Settings, ConfigError> {
-    let (path, file) = config_file(matches)?;
+fn server_settings(matches: &ArgMatches, line: &SplitCommandLine) -> Result<Settings, ConfigError> {
+    let path = matches.get_one::<PathBuf>("config");
+    let file = path.map(|path| FileValues::read(path)).transpose()?.unwrap_or_default();
     let outranks_file = |it: &SourcedValue| !IMAGE_DEFAULTS.contains(&(&it.source, &it.value));
     let mut settings = settings_from(&[
         &|row| from_matches(matches, row).filter(outranks_file),
@@ -269,15 +179,6 @@ fn all_values(
     own.chain(file.get(row)).chain(directives).collect()
 }
 
-/// Returns the configuration file's path and values; empty if no file is given.
-pub(super) fn config_file(
-    matches: &ArgMatches,
-) -> Result<(Option<&PathBuf>, FileValues), ConfigError> {
-    let path = matches.get_one::<PathBuf>("config");
-    let file = path.map_or(Ok(FileValues::default()), |path| FileValues::read(path))?;
-    Ok((path, file))
-}
-
 /// Returns an option's value from its flag or environment variable; clap gives the flag precedence.
 fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<SourcedValue> {
     let words: Vec<&str> = matches.get_many::<String>(row.name)?.map(String::as_str).collect();
@@ -296,7 +197,7 @@ fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<SourcedValue> {
 /// Whether a value is a Kubernetes service link. For a service named `cairn`, every container in
 /// the namespace gets `CAIRN_PORT=tcp://10.0.0.1:6379`, which is not a listening port. Source:
 /// Kubernetes, "Discovering services".
-pub(super) fn is_service_link(value: &str) -> bool {
+pub fn is_service_link(value: &str) -> bool {
     value.starts_with("tcp://") || value.starts_with("udp://")
 }
 
@@ -305,10 +206,7 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
     let is_known = |name: &str| {
         [CONFIG_VARIABLE, DEV_VARIABLE, PUBLISHED_VARIABLE].contains(&name)
-            || cairn_tools::MCP_VARIABLES.contains(&name)
-            || ["CAIRN_USER", "CAIRN_BACKUP_TO", "CAIRN_RESTORE_FROM", "CAIRN_IMPORT_FROM"]
-                .contains(&name)
-            || ["CAIRN_BACKUP_KEY", "CAIRN_BACKUP_KEY_FILE", "CAIRN_BACKUP_KEEP"].contains(&name)
+            || SUBCOMMAND_VARIABLES.contains(&name)
             || OPTIONS.iter().any(|row| row.env_name() == name)
     };
     let is_of_a_service = |name: &str, value: &OsString| {
@@ -321,40 +219,9 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
     unknown.map(|(name, _)| name).collect()
 }
 
-fn check_args(matches: &ArgMatches) -> CheckArgs {
-    CheckArgs {
-        dir: matches.get_one::<PathBuf>("dir").cloned().unwrap_or_default(),
-        deep: matches.get_flag("deep"),
-    }
-}
-
-fn inspect_args(matches: &ArgMatches) -> InspectArgs {
-    InspectArgs {
-        dir: matches.get_one::<PathBuf>("dir").cloned().unwrap_or_default(),
-        summary: matches.get_flag("summary"),
-        json: matches.get_flag("json"),
-    }
-}
-
-fn repair_args(matches: &ArgMatches) -> RepairArgs {
-    RepairArgs {
-        dir: matches.get_one::<PathBuf>("dir").cloned().unwrap_or_default(),
-        accept_loss: matches.get_flag("accept-loss"),
-    }
-}
-
-fn dev_args(matches: &ArgMatches) -> DevArgs {
-    DevArgs {
-        nodes: matches.get_one::<u16>("nodes").copied().unwrap_or_default(),
-        port: matches.get_one::<u16>("port").copied().unwrap_or_default(),
-        dir: matches.get_one::<PathBuf>("dir").cloned().unwrap_or_default(),
-        memory: matches.get_one::<String>("memory").cloned().unwrap_or_default(),
-    }
-}
-
 /// Treats empty environment variables as unset, since Compose, Helm and many scripts use them that
 /// way.
-pub(super) trait EnvIfSet {
+pub trait EnvIfSet {
     /// Falls back to the environment variable `variable`, unless it is empty.
     fn env_if_set(self, variable: &str) -> Self;
 }
@@ -374,155 +241,55 @@ fn is_effectively_unset(variable: &str, value: &OsStr) -> bool {
     value.is_empty() || !is_secret && value.to_str().is_some_and(|text| text_value(text).is_empty())
 }
 
-pub(super) fn command() -> Command {
-    Command::new("cairn")
-        .version(versions::text())
-        .about(ABOUT)
-        .after_help(AFTER)
-        .args_conflicts_with_subcommands(true)
-        .max_term_width(100)
-        .args(server_args())
-        .subcommand(
-            Command::new("server")
-                // Allows repeating the program name, as in `docker run redis redis-server --port
-                // 7000`.
-                .alias("cairn")
-                .about("Run the server (the default command)")
-                .args(server_args()),
-        )
-        .subcommand(check_command())
-        .subcommand(inspect_command())
-        .subcommand(repair_command())
-        .subcommand(health_command())
-        .subcommand(dev_command())
-        .subcommand(cluster_command(node_args()))
-        .subcommand(backup_command(node_args()))
-        .subcommand(restore_command(dir_arg(), node_args()))
-        .subcommand(import_command(node_args()))
-        .subcommand(export_command(node_args()))
-        .subcommands(client_tool_commands())
-}
-
-fn check_command() -> Command {
-    Command::new("check")
-        .about("Verify the pool and log of a stopped node")
-        .after_help(EXIT_CODES)
-        .arg(dir_arg())
-        .arg(
-            Arg::new("deep")
-                .long("deep")
-                .action(ArgAction::SetTrue)
-                .help("Also verify every value's checksum, and check each index against its keys"),
-        )
-}
-
-fn inspect_command() -> Command {
-    Command::new("inspect")
-        .about("Show the structure of a node's pool and log (only a summary if it is running)")
-        .after_help(EXIT_CODES)
-        .arg(dir_arg())
-        .arg(
-            Arg::new("summary")
-                .long("summary")
-                .action(ArgAction::SetTrue)
-                .help("Superblocks and files only: O(1), whatever the pool holds"),
-        )
-        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"))
-}
-
-fn repair_command() -> Command {
-    Command::new("repair")
-        .about("Salvage a corrupt log, or abort a stuck operation")
-        .after_help(
-            "Shows what is recoverable and what is lost, and changes nothing without \
-             --accept-loss. The\ncorrupt log is kept beside the new one. For a cluster member, \
-             prefer an empty --dir: it\nresyncs from its peers. Log repair requires a stopped \
-             node with intact pools.\nExit codes: 0 intact or repaired; 4 corrupt, and nothing \
-             was changed; 8 cannot be repaired;\n2 usage error.",
-        )
-        .arg(dir_arg())
-        .arg(
-            Arg::new("accept-loss")
-                .long("accept-loss")
-                .action(ArgAction::SetTrue)
-                .help("Apply the repair and accept the data loss"),
-        )
-}
-
-fn dir_arg() -> Arg {
-    Arg::new("dir")
-        .long("dir")
-        .value_name("PATH")
-        .env_if_set("CAIRN_DIR")
-        .default_value("./cairn-data")
-        .value_parser(path)
-        .help("The node's directory")
-}
-
-fn dev_command() -> Command {
-    let port = value_parser!(u16);
-    Command::new("dev")
-        .about("Run a local cluster until Ctrl-C, for development only")
-        .arg(
-            Arg::new("nodes")
-                .long("nodes")
-                .default_value("3")
-                .value_parser(value_parser!(u16).range(1..=7))
-                .help("Number of nodes, 1 to 7"),
-        )
-        .arg(Arg::new("port").long("port").default_value("6379").value_parser(port).help(
-            "First node's port; the others use consecutive ports, and peer ports are \
-                       10000 higher",
-        ))
-        .arg(
-            Arg::new("dir")
-                .long("dir")
-                .value_name("PATH")
-                .default_value("./cairn-dev")
-                .value_parser(path)
-                .help("Directory for the nodes' data, logs and secret; reused by later runs"),
-        )
-        .arg(
-            Arg::new("memory")
-                .long("memory")
-                .value_name("BYTES")
-                .default_value("1gb")
-                .value_parser(|text: &str| or_auto(text, memory_value).map(|_| text.to_owned()))
-                .help("Memory limit per node"),
-        )
-}
-
-pub(super) fn config_arg() -> Arg {
-    Arg::new("config")
+/// Builds the command. All options are accepted, but its help has the uncommon ones only if
+/// `shows_all`.
+fn command(shows_all: bool) -> Command {
+    let config = Arg::new("config")
         .long("config")
         .short('c')
         .value_name("FILE")
         .env_if_set(CONFIG_VARIABLE)
+        .hide_env(!shows_all)
         .value_parser(path)
-}
-
-fn server_args() -> Vec<Arg> {
-    let config = config_arg()
-        .help_heading("Configuration")
         .help("TOML file with options by their long names, or a redis.conf");
-    std::iter::once(config).chain(OPTIONS.iter().map(option_arg)).collect()
+    let help_all =
+        Arg::new("help-all").long("help-all").action(ArgAction::Help).help("Print all options");
+    let options = OPTIONS.iter().map(|row| option_arg(row, shows_all));
+    let args: Vec<Arg> = [config].into_iter().chain(options).chain([help_all]).collect();
+    let after = if shows_all { format!("{EXAMPLES}\n{NOTES}") } else { EXAMPLES.to_owned() };
+    let server = Command::new("server")
+        // Allows repeating the program name, as in `docker run redis redis-server --port 7000`.
+        .alias("cairn")
+        .about("Run the server (the default command)")
+        .display_order(0)
+        .args(args.clone());
+    Command::new("cairn")
+        .version(versions::text())
+        .about(ABOUT)
+        .after_help(after)
+        .args_conflicts_with_subcommands(true)
+        .max_term_width(100)
+        .args(args)
+        .subcommand(server)
 }
 
-fn option_arg(row: &'static OptionRow) -> Arg {
-    let help = match row.default {
-        "" => row.help.to_owned(),
-        default => format!("{} [default: {default}]", row.help),
-    };
-    let action = if row.several { ArgAction::Append } else { ArgAction::Set };
-    Arg::new(row.name)
+fn option_arg(row: &'static OptionRow, shows_all: bool) -> Arg {
+    let arg = Arg::new(row.name)
         .long(row.name)
         .value_name(row.value_name)
         .env_if_set(&row.env_name())
         .hide_env_values(true)
         .allow_hyphen_values(true)
-        .help_heading(row.group.heading())
-        .help(help)
-        .action(action)
+        .action(if row.several { ArgAction::Append } else { ArgAction::Set });
+    let with_default = |text: &str| match row.default {
+        "" => text.to_owned(),
+        default => format!("{text} [default: {default}]"),
+    };
+    match COMMON_OPTIONS.iter().find(|(name, _)| *name == row.name) {
+        _ if shows_all => arg.help(with_default(row.help)).help_heading(row.group.heading()),
+        Some((_, summary)) => arg.help(with_default(summary)).hide_env(true),
+        None => arg.hide(true),
+    }
 }
 
 #[cfg(test)]
@@ -530,13 +297,21 @@ mod tests {
     use super::*;
 
     fn parse(args: &[&str]) -> Result<Invocation, CommandLineError> {
-        parse_command_line(std::iter::once("cairn").chain(args.iter().copied()).map(OsString::from))
+        let args = std::iter::once("cairn").chain(args.iter().copied()).map(OsString::from);
+        parse_command_line(args, std::io::empty(), std::convert::identity)
     }
 
     fn settings(args: &[&str]) -> Settings {
         match parse(args) {
             Ok(Invocation::Server(settings)) => *settings,
             other => panic!("{args:?} gives {other:?}"),
+        }
+    }
+
+    fn help_text(flag: &str) -> String {
+        match parse(&[flag]) {
+            Err(CommandLineError::Usage(help)) if help.exit_code() == 0 => help.to_string(),
+            other => panic!("{flag} gives {other:?}"),
         }
     }
 
@@ -558,18 +333,7 @@ mod tests {
 
     #[test]
     fn the_command_is_well_formed() {
-        command().debug_assert();
-    }
-
-    #[test]
-    fn connection_flags_may_precede_or_follow_a_cluster_subcommand() {
-        let parsed = |args: &[&str]| match parse(args) {
-            Ok(Invocation::Cluster(args)) => format!("{args:?}"),
-            other => panic!("{args:?} gives {other:?}"),
-        };
-        let before = parsed(&["cluster", "--port", "7000", "shards", "16"]);
-        assert!(before.contains("7000"), "{before}");
-        assert_eq!(parsed(&["cluster", "shards", "16", "--port", "7000"]), before);
+        command(true).debug_assert();
     }
 
     #[test]
@@ -589,39 +353,24 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_every_option_with_its_variable() {
-        let help = command().render_help().to_string();
+    fn help_lists_only_the_common_options() {
+        let help = help_text("--help");
+        let is_listed = |name: &str| help.contains(&format!("  --{name} <"));
+        let listed = OPTIONS.iter().map(|row| row.name).filter(|name| is_listed(name));
+        assert_eq!(listed.count(), COMMON_OPTIONS.len(), "{help}");
+        assert!(COMMON_OPTIONS.iter().all(|(name, _)| is_listed(name)), "{help}");
+        assert!(help.contains("--help-all"), "{help}");
+    }
+
+    #[test]
+    fn help_all_lists_every_option_with_its_variable() {
+        let help = help_text("--help-all");
         for row in OPTIONS {
             assert!(help.contains(&format!("--{}", row.name)), "--{} is missing", row.name);
             assert!(help.contains(&row.env_name()), "{} is missing", row.env_name());
         }
         let unwrapped = help.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(unwrapped.contains("[default: 6379] [env: CAIRN_PORT]"));
-    }
-
-    #[test]
-    fn a_restore_reads_memory_as_the_node_does() {
-        for (given, wanted) in [("auto", None), ("\"1gb\"", Some(1 << 30))] {
-            let args = ["restore", "--from", "-", "--dir", "x", "--memory", given];
-            match parse(&args) {
-                Ok(Invocation::Restore(args)) => assert_eq!(args.memory, wanted, "{given}"),
-                other => panic!("{given} gives {other:?}"),
-            }
-        }
-    }
-
-    #[test]
-    fn a_probe_reads_the_nodes_config_file() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join("cairn.toml");
-        std::fs::write(&file, "port = 7000\nrequirepass = 'pw'\n").expect("written");
-        let file = file.display().to_string();
-        let probe = |more: &[&str]| match parse(&[&["health", "--config", &file], more].concat()) {
-            Ok(Invocation::Health(ConnectArgs { port, password, .. })) => (port, password),
-            other => panic!("{more:?} gives {other:?}"),
-        };
-        assert_eq!(probe(&["--ready"]), (7000, "pw".to_owned()));
-        assert_eq!(probe(&["--port", "7001", "--requirepass", "x"]), (7001, "x".to_owned()));
     }
 
     #[test]

@@ -1,55 +1,45 @@
 //! Configuration: every option is one row of [`OPTIONS`], and the command line, the environment,
-//! the TOML file, `CONFIG GET` / `SET` and `--help` are all derived from that row.
+//! the TOML file, `CONFIG GET` / `SET` and `--help-all` are all derived from that row.
 //!
 //! Precedence: flag, then a redis.conf, then `CAIRN_*` environment, then the TOML file, then the default.
 //!
 //! It knows the machine and the engine's parameters, and must not know the code that acts on them.
 #![forbid(unsafe_code)]
 
-mod backup;
 mod cli;
-mod client_tools;
-mod cluster;
-mod connect_args;
 mod fixed_params;
-mod import;
 mod keyspace_events;
 mod live;
 mod load;
+mod local_node;
 mod no_op_params;
 mod options;
 mod password_hint;
 mod protections;
 mod redis;
-mod redis_cli;
 mod redis_file_options;
 pub mod redis_files;
 mod rewrite;
 mod secret_files;
 mod settings;
 mod slot_stats;
-mod time_values;
-mod url;
-mod values;
+pub mod values;
 pub mod versions;
 
-pub use backup::{BackupArgs, Backups, DatabaseArgs, Keep, Location, RepositoryArgs, RestoreArgs};
 pub use cli::{
-    CheckArgs, CommandLineError, DEV_VARIABLE, DevArgs, InspectArgs, Invocation, RepairArgs,
-    parse_command_line, unknown_variables,
+    CommandLineError, DEV_VARIABLE, EnvIfSet, Invocation, is_service_link, parse_command_line,
+    unknown_variables,
 };
-pub use client_tools::ClientToolArgs;
-pub use cluster::ClusterArgs;
-pub use connect_args::{ConnectArgs, TlsArgs};
-pub use import::{ExportArgs, ImportArgs, ImportExisting, ImportFrom, SourceServer};
 pub use keyspace_events::NotifyFlags;
 pub use live::{Config, SetError};
 pub use load::ConfigError;
+pub use local_node::{colocated_node_settings, connection_settings};
 pub use no_op_params::InertValues;
 pub use options::{Group, Mutability, OPTIONS, OptionRow};
 pub use password_hint::PasswordHint;
+pub use protections::misnamed_backup_key;
+pub use redis::flags::is_invoked_as;
 pub use redis::{Directive, IgnoredDirectives};
-pub use redis_cli::CallArgs;
 pub use redis_file_options::{RedisFiles, SavePoint};
 pub use rewrite::rewrite;
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};

@@ -54,7 +54,7 @@ impl std::fmt::Display for ConfigError {
             }
             ConfigError::Directive { source, reason } => write!(f, "{source}: {reason}"),
             ConfigError::Value { source, value, reason } => {
-                write!(f, "{source} '{value}': {reason} (see cairn --help)")
+                write!(f, "{source} '{value}': {reason} (see cairn --help-all)")
             }
         }
     }
@@ -153,7 +153,7 @@ impl FileValues {
 fn suggest_option_name(key: &str) -> String {
     let key = key.replace('_', "-").to_ascii_lowercase();
     let row = OPTIONS.iter().find(|row| row.name == key || row.config_name == key);
-    row.map_or(" (see cairn --help)".to_owned(), |row| {
+    row.map_or(" (see cairn --help-all)".to_owned(), |row| {
         format!(": it is called '{}' here", row.name)
     })
 }
@@ -208,14 +208,14 @@ mod tests {
         let error = settings_from(&[&given("port", "http")]).expect_err("not a number");
         assert_eq!(
             error.to_string(),
-            "--port 'http': argument couldn't be parsed into an integer (see cairn --help)"
+            "--port 'http': argument couldn't be parsed into an integer (see cairn --help-all)"
         );
     }
 
     #[test]
     fn a_file_with_an_unknown_or_odd_entry_is_refused_as_a_whole() {
         for (text, part) in [
-            ("prot = 1", "'prot' is not an option (see cairn --help)"),
+            ("prot = 1", "'prot' is not an option (see cairn --help-all)"),
             ("io_threads = 1", "it is called 'io-threads' here"),
             ("maxmemory = '1gb'", "it is called 'memory' here"),
             ("port 6379", "port = 6379"),

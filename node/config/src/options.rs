@@ -1,4 +1,4 @@
-//! The table of options, grouped by the headings of `--help`.
+//! The table of options, grouped by the headings of `--help-all`.
 
 mod cluster;
 mod limits;
@@ -11,7 +11,7 @@ mod tls;
 
 use super::settings::Settings;
 
-/// The headings of `--help`, in display order.
+/// The headings of `--help-all`, in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Data location and durability.
@@ -65,9 +65,9 @@ pub struct OptionRow {
     pub name: &'static str,
     /// The name in `CONFIG GET` and `SET`. Matches Redis's if Redis has the option.
     pub config_name: &'static str,
-    /// The option's heading in `--help`.
+    /// The option's heading in `--help-all`.
     pub group: Group,
-    /// The value's placeholder in `--help`.
+    /// The value's placeholder in `--help-all`.
     pub value_name: &'static str,
     /// The default value, in command-line syntax.
     pub default: &'static str,

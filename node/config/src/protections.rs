@@ -40,7 +40,7 @@ pub(super) fn check_server(
 }
 
 /// Returns a variable that seems to hold the key of a backup, and that Cairn does not read.
-pub(super) fn misnamed_backup_key(variables: &[(OsString, OsString)]) -> Option<String> {
+pub fn misnamed_backup_key(variables: &[(OsString, OsString)]) -> Option<String> {
     ignored_variables(variables).into_iter().map(|(name, _)| name).find(|name| {
         own_letters(name).is_some_and(|letters| {
             ["BACKUPKEY", "BACKUPKEYFILE", "KEYFILE"].iter().any(|key| resembles(&letters, key))

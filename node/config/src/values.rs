@@ -10,13 +10,14 @@ use super::settings::{OutputLimit, OutputLimits};
 
 /// Strips surrounding whitespace and quotes, which redis.conf allows and env files (`docker run
 /// --env-file`) pass on. Not for secrets, which may start or end with any character.
-pub(super) fn text_value(text: &str) -> &str {
+pub fn text_value(text: &str) -> &str {
     let text = text.trim();
     let within = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     within('"').or_else(|| within('\'')).map_or(text, str::trim)
 }
 
-pub(super) fn integer<T: TryFrom<u64>>(text: &str, low: u64, high: u64) -> Result<T, String> {
+/// Parses an integer from `low` to `high`.
+pub fn integer<T: TryFrom<u64>>(text: &str, low: u64, high: u64) -> Result<T, String> {
     let number: i128 = text_value(text)
         .parse()
         .map_err(|_| "argument couldn't be parsed into an integer".to_owned())?;
@@ -27,7 +28,8 @@ pub(super) fn integer<T: TryFrom<u64>>(text: &str, low: u64, high: u64) -> Resul
     u64::try_from(number).ok().and_then(|n| T::try_from(n).ok()).ok_or_else(range)
 }
 
-pub(super) fn memory_value(text: &str) -> Result<u64, String> {
+/// Parses a number of bytes, which may have a unit.
+pub fn memory_value(text: &str) -> Result<u64, String> {
     parse_bytes(text_value(text)).ok_or_else(|| "argument must be a memory value".to_owned())
 }
 
@@ -40,7 +42,7 @@ pub(super) fn at_least(bytes: u64, low: u64) -> Result<u64, String> {
 
 /// Parses a path and expands a leading `~` or `$HOME`, since no shell does so in files or
 /// variables.
-pub(super) fn path(text: &str) -> Result<PathBuf, String> {
+pub fn path(text: &str) -> Result<PathBuf, String> {
     path_from(text, std::env::var_os("HOME").map(PathBuf::from))
 }
 
@@ -88,7 +90,7 @@ pub(super) fn show_yes_no(is_on: bool) -> String {
 }
 
 /// Returns `None` for `auto`, and otherwise calls `parse`.
-pub(super) fn or_auto<T>(
+pub fn or_auto<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<Option<T>, String> {

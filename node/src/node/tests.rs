@@ -17,7 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn start(dir: &Path, flags: &[&str]) -> (SocketAddr, Arc<Shared>, JoinHandle<Result<(), String>>) {
     let fixed = ["cairn", "--dir", dir.to_str().expect("UTF-8"), "--port", "0"];
     let args = fixed.iter().chain(flags).map(Into::into);
-    let Ok(Invocation::Server(settings)) = parse_command_line(args) else {
+    let Ok(Invocation::Server(settings)) =
+        parse_command_line(args, std::io::empty(), std::convert::identity)
+    else {
         panic!("{flags:?} are refused");
     };
     let (node, signals) =

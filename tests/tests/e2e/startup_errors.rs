@@ -49,7 +49,7 @@ fn assert_all_keys_present(options: &NodeOptions) {
 #[test]
 fn an_empty_variable_counts_as_unset() {
     let scratch = Scratch::new(Medium::Memory);
-    let help = Command::new(binary()).arg("--help").output().expect("cairn runs");
+    let help = Command::new(binary()).arg("--help-all").output().expect("cairn runs");
     let help = String::from_utf8_lossy(&help.stdout);
     let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = words.filter(|word| word.starts_with("CAIRN_"));

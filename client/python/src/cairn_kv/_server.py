@@ -49,7 +49,7 @@ def server(
         directory: The data directory, which persists across restarts. Defaults to a temporary
             directory that is deleted on exit.
         port: The port to listen on, on 127.0.0.1 only. Defaults to any free port.
-        options: Extra arguments from `cairn --help`, such as `["--memory", "512mb"]`.
+        options: Extra arguments from `cairn --help-all`, such as `["--memory", "512mb"]`.
 
     Raises:
         RuntimeError: If no server binary is found or the server fails to start.

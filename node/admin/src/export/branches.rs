@@ -9,8 +9,8 @@ use cairn_host::entropy;
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Value;
 
+use crate::connection::Client;
 use crate::eprint_line;
-use crate::resp_client::Client;
 
 /// The node deletes a branch that has not been read for this long.
 const TTL_MINUTES: u64 = 10;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_config::{ExportArgs, MIN_MEMORY_BYTES};
+use cairn_config::MIN_MEMORY_BYTES;
 use cairn_engine::{IMPORT_LEDGER, Omitted};
 use cairn_host::{clock, host};
 use cairn_protocol::database::CLASSIC;
@@ -17,10 +17,11 @@ use cairn_protocol::resp::encode::push_request;
 
 use super::branches::Branches;
 use super::{Written, export_stopped};
+use crate::args::ExportArgs;
 use crate::backup::PartialFile;
+use crate::connection::Client;
 use crate::import::PrivateNode;
-use crate::replies::{self, field, items};
-use crate::resp_client::{Client, Info};
+use crate::replies::{self, Info, field, items};
 use crate::{eprint_line, progress_bar};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,14 +4,14 @@
 //! postponed meanwhile and restored afterwards, as [`key_ttls`](super::key_ttls) does for
 //! keys. Fields need a smaller offset.
 
-use cairn_config::ConnectArgs;
 use cairn_engine::rdb::{Part, RdbError, downgrade, hash_field_ttls, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
 use super::key_ttls::{IsWanted, scan_keys};
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 use crate::replies::{items, strings};
-use crate::resp_client::Client;
 
 /// The offset added to expiry times: over a thousand years, and half the range of a field's expiry
 /// time.

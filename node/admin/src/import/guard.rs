@@ -8,12 +8,12 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_config::ConnectArgs;
 use cairn_host::clock;
 use cairn_host::signals::{self, Signals};
 
 use super::{REPLY_TIMEOUT, field_ttls, key_ttls, ledger};
-use crate::resp_client::Client;
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 
 /// The pause between passes. Writes that the import had sent may be applied during the first.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);

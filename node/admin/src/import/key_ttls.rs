@@ -4,13 +4,13 @@
 //! used its own clock could already have dropped the key. So all expiry times are postponed into
 //! the far future during replication, and restored at the end or by the [`guard`](super::guard).
 
-use cairn_config::ConnectArgs;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
 use super::REPLY_TIMEOUT;
 use super::target::databases_with_keys;
-use crate::resp_client::Client;
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 
 /// Added to each expiry time. Larger than any realistic TTL.
 const OFFSET_MS: u64 = 100_000_000_000_000;

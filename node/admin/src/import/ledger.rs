@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use cairn_config::{ConnectArgs, SourceServer};
 use cairn_engine::IMPORT_LEDGER;
 use cairn_engine::rdb::Crc64;
 use cairn_host::backoff::Backoff;
@@ -22,10 +21,11 @@ use cairn_protocol::command::spec::KeyFlags;
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
+use super::REPLY_TIMEOUT;
 use super::target::{databases_with_keys, is_transient, rejection_message};
-use super::{REPLY_TIMEOUT, replication_link};
-use crate::replies::{field, items, strings};
-use crate::resp_client::{Client, Info, address_of};
+use crate::args::ConnectArgs;
+use crate::connection::Client;
+use crate::replies::{Info, field, items, strings};
 
 /// Function libraries are recorded by their code, under this database number.
 pub(super) const LIBRARIES: u64 = u64::MAX;
@@ -85,7 +85,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Connects to the target, and finds the earlier imports from `source`.
-    pub(super) fn open(node: &ConnectArgs, source: &SourceServer) -> Result<Ledger, String> {
+    pub(super) fn open(node: &ConnectArgs, source: &ConnectArgs) -> Result<Ledger, String> {
         let identity = identify(source)?;
         let mut ledger = Ledger {
             node: node.clone(),
@@ -284,7 +284,7 @@ impl Ledger {
     }
 
     fn rejection(&self, why: &str) -> String {
-        let address = address_of(&self.node);
+        let address = self.node.address();
         rejection_message(&address, &format!("the database {IMPORT_LEDGER}"), why)
     }
 }
@@ -327,8 +327,8 @@ fn delete_libraries(target: &mut Client, is_stale: impl Fn(&[u8]) -> bool) -> Re
 
 /// Returns words of which at least one is the same after the source restarts, fails over or is
 /// reached under another name.
-fn identify(source: &SourceServer) -> Result<Vec<String>, String> {
-    let mut server = replication_link::connect(source, REPLY_TIMEOUT)?;
+fn identify(source: &ConnectArgs) -> Result<Vec<String>, String> {
+    let mut server = Client::connect(source, REPLY_TIMEOUT)?;
     let info = Info::from(&server.call_raw(&[b"INFO"])?);
     let ids = ["run_id", "master_replid", "master_replid2"].map(|name| info.field(name));
     let ids = ids.into_iter().flatten().filter(|id| id.bytes().any(|digit| digit != b'0'));

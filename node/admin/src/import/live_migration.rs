@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_config::{ImportArgs, ImportExisting, SourceServer};
 use cairn_engine::rdb::{FileReader, Source};
 use cairn_host::clock;
 use cairn_host::signals;
@@ -16,7 +15,7 @@ use cairn_protocol::resp::{Frames, Limits, RequestDecoder, Value};
 
 use super::guard::Guard;
 use super::ledger::{Ledger, Pruned};
-use super::replication_link::{self, Link, MARK_BYTES, Progress};
+use super::replication_link::{Link, MARK_BYTES, Progress};
 use super::report::ProgressReporter;
 use super::spool::{Spool, SpoolReader, WaitOutcome};
 use super::stream::Stream;
@@ -24,8 +23,9 @@ use super::target::rejection_message;
 use super::translate::{Databases, ScriptBodies, Translator};
 use super::writer::Writer;
 use super::{Load, indexes, pluralize, restore_ttls};
+use crate::args::{ConnectArgs, ImportArgs, ImportExisting};
+use crate::connection::Client;
 use crate::eprint_line;
-use crate::resp_client::Client;
 
 /// Intervals for polling the spool, and for querying the source's offset.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,12 +43,12 @@ const BATCH_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// The message says what is missing from the target, and how to recover.
-pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
+pub(super) fn follow(args: &ImportArgs, source: &ConnectArgs) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
     let stopped = Arc::clone(&progress);
     signals::on_stop_or_hangup(move || stopped.is_stopping.store(true, Ordering::Relaxed));
     let mut load = Load::begin(args, true)?;
-    let spool = Spool::create(&args.temp)?;
+    let spool = Spool::create(&args.temp())?;
     let mut report = ProgressReporter::new(args.quiet, None);
     report.set_status(|| format!("{}:{} is preparing its snapshot", source.host, source.port));
     let (link, snapshot) = Link::begin(source, &progress)?;
@@ -82,7 +82,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
             done.print_summary(false, report.elapsed());
         }
         let mut ledger = done.ledger.expect("a load from a server has a ledger");
-        if args.existing == ImportExisting::Replace {
+        if args.existing() == ImportExisting::Replace {
             print_pruned(&ledger.delete_stale()?, args.quiet);
         }
         let mut from = file.into_source();
@@ -122,7 +122,7 @@ fn print_pruned(&Pruned { deleted, unknown }: &Pruned, quiet: bool) {
 /// Forwards the source's writes to the target, in order.
 struct Follower<'a> {
     args: &'a ImportArgs,
-    source: &'a SourceServer,
+    source: &'a ConnectArgs,
     progress: &'a Progress,
     spool: &'a Spool,
     target: Writer,
@@ -146,7 +146,7 @@ struct Follower<'a> {
 impl<'a> Follower<'a> {
     fn new(
         args: &'a ImportArgs,
-        source: &'a SourceServer,
+        source: &'a ConnectArgs,
         progress: &'a Progress,
         spool: &'a Spool,
         scripts: ScriptBodies,
@@ -352,7 +352,7 @@ impl<'a> Follower<'a> {
     fn update_lag(&mut self, buffered: u64) {
         let applied = self.progress.applied.load(Ordering::Relaxed);
         if self.offset_client.is_none() {
-            self.offset_client = replication_link::connect(self.source, OFFSET_TIMEOUT).ok();
+            self.offset_client = Client::connect(self.source, OFFSET_TIMEOUT).ok();
         }
         self.lag = match self.offset_client.as_mut().map(offset_of) {
             Some(Offset::At(offset)) => Some(offset.saturating_sub(applied)),

@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_config::{ConnectArgs, ImportArgs, ImportExisting, ImportFrom};
 use cairn_engine::rdb::{FileKey, FileReader, FileValue, Item, Source};
 use cairn_host::clock;
 use cairn_host::units::human_bytes;
@@ -41,7 +40,8 @@ use self::stream::Stream;
 use self::target::{ImportCounters, Target, WriteOptions, databases_with_keys};
 use self::translate::{Databases, ScriptBodies, missing_database_message};
 use super::eprint_line;
-use super::resp_client::Client;
+use crate::args::{ConnectArgs, ImportArgs, ImportExisting, ImportFrom};
+use crate::connection::Client;
 
 /// Reply timeout for requests other than batches.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,13 +164,13 @@ impl Load {
     fn begin(args: &ImportArgs, postpones: bool) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
         let options =
-            WriteOptions { existing: args.existing, skip_unsupported: args.skip_unsupported };
-        let mut libraries = Libraries { node: None, existing: args.existing, count: 0 };
+            WriteOptions { existing: args.existing(), skip_unsupported: args.skip_unsupported };
+        let mut libraries = Libraries { node: None, existing: args.existing(), count: 0 };
         let target = match args.check {
             true => None,
             false => {
                 let mut client = Client::connect(&node, REPLY_TIMEOUT)?;
-                check_empty(&mut client, args.existing)?;
+                check_empty(&mut client, args.existing())?;
                 libraries.node = Some(Arc::clone(&node));
                 let mut target = Target::connect(&node, options)?;
                 if let ImportFrom::Server(source) = &args.from {

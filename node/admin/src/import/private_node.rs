@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use cairn_config::{ConnectArgs, DEV_VARIABLE, ImportArgs, ImportExisting, ImportFrom};
+use cairn_config::DEV_VARIABLE;
 use cairn_host::backoff::Backoff;
 use cairn_host::child_node::LOADER_VARIABLE;
 use cairn_host::entropy;
@@ -15,7 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::REPLY_TIMEOUT;
 use super::target::MEMORY_IS_FULL;
-use crate::resp_client::Client;
+use crate::args::{ConnectArgs, ImportArgs};
+use crate::connection::Client;
 
 /// The node opens no other ports, never evicts, and syncs everything on shutdown.
 const FLAGS: &str = "--bind 127.0.0.1 --port 0 --http-port no --direct-port no --unixsocket no \
@@ -71,16 +72,7 @@ impl PrivateNode {
 
     /// Returns the arguments for an import into this node.
     pub(super) fn import_args(&self, skip_unsupported: bool, quiet: bool) -> ImportArgs {
-        ImportArgs {
-            node: self.node.clone(),
-            from: ImportFrom::File(None),
-            existing: ImportExisting::Replace,
-            skip_unsupported,
-            check: false,
-            until_caught_up: false,
-            temp: PathBuf::new(),
-            quiet,
-        }
+        ImportArgs::replacing(self.node.clone(), skip_unsupported, quiet)
     }
 
     /// Rewords an import error for the operator, who is unaware of this node. `if_full` replaces an

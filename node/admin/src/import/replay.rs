@@ -3,7 +3,6 @@
 use std::io::{BufReader, Cursor, Read};
 use std::sync::Arc;
 
-use cairn_config::ImportArgs;
 use cairn_engine::rdb::FileReader;
 use cairn_protocol::resp::{Argv, Value};
 
@@ -14,8 +13,9 @@ use super::stream::Stream;
 use super::target::rejection_message;
 use super::translate::{Databases, Translator};
 use super::{Load, indexes, pluralize, restore_ttls};
+use crate::args::ImportArgs;
+use crate::connection::Client;
 use crate::eprint_line;
-use crate::resp_client::Client;
 
 /// Limits of a pipelined batch, in commands and bytes.
 const BATCH_COMMANDS: usize = 1000;

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_config::{ConnectArgs, SourceServer};
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::number::IntText;
 use parking_lot::Mutex;
 
 use super::spool::Spool;
-use crate::resp_client::Client;
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 
 /// Reply timeout. A source that is preparing its snapshot sends a keepalive every second.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,7 +71,7 @@ enum Phase {
 
 /// The replica's end of a replication link.
 pub(super) struct Link {
-    source: SourceServer,
+    source: ConnectArgs,
     client: Client,
     phase: Phase,
     /// The source's replication ID.
@@ -82,25 +82,13 @@ pub(super) struct Link {
     progress: Arc<Progress>,
 }
 
-/// Connects to the source and authenticates.
-///
-/// # Errors
-/// The connection or authentication fails.
-pub(super) fn connect(source: &SourceServer, timeout: Duration) -> Result<Client, String> {
-    let SourceServer { host, port, tls, user, password } = source.clone();
-    Client::connect(
-        &ConnectArgs { host, port, tls, user, password, ..ConnectArgs::default() },
-        timeout,
-    )
-}
-
 impl Link {
     /// Starts replication with a full sync.
     ///
     /// # Errors
     /// The source is unreachable or rejects the request.
     pub(super) fn begin(
-        source: &SourceServer,
+        source: &ConnectArgs,
         progress: &Arc<Progress>,
     ) -> Result<(Link, Snapshot), String> {
         let mut link = Link {
@@ -157,28 +145,27 @@ impl Link {
 
     /// Sends PSYNC and returns the reply.
     fn psync(&mut self, id: &str, offset: &str) -> Result<String, String> {
-        let sent = self.client.write_command(&[b"PSYNC", id.as_bytes(), offset.as_bytes()]);
-        sent.map_err(|error| format!("{}: {error}", self.address()))?;
+        self.client.send(&[b"PSYNC", id.as_bytes(), offset.as_bytes()])?;
         self.read_line()
     }
 
     /// Reads the next non-empty line.
     fn read_line(&mut self) -> Result<String, String> {
-        let mut received_at = clock::now();
-        let set = self.client.socket().set_read_timeout(POLL_INTERVAL);
-        set.map_err(|error| format!("{}: {error}", self.address()))?;
+        let (mut received_at, mut line) = (clock::now(), Vec::new());
+        self.client.raw.set_read_timeout(POLL_INTERVAL);
         loop {
-            match self.client.read_line(LINE_BYTES_MAX) {
-                Ok(line) if line.ends_with(b"\n") => match line.trim_ascii_end() {
+            match self.client.read_line(&mut line, LINE_BYTES_MAX) {
+                Ok(()) if line.ends_with(b"\n") => match std::mem::take(&mut line).trim_ascii_end()
+                {
                     [] => received_at = clock::now(),
                     line => return Ok(String::from_utf8_lossy(line).into_owned()),
                 },
-                Ok(line) if line.len() == LINE_BYTES_MAX => {
+                Ok(()) if line.len() == LINE_BYTES_MAX => {
                     let address = self.address();
                     return Err(format!("{address} answers PSYNC with an unterminated line"));
                 }
-                Ok(_) => return Err(format!("{} closed the connection", self.address())),
-                Err(error) if !is_retryable(&error) => {
+                Ok(()) => return Err(format!("{} closed the connection", self.address())),
+                Err(error) if error.kind() != ErrorKind::TimedOut => {
                     return Err(format!("{}: {error}", self.address()));
                 }
                 Err(_) if self.progress.is_stopping.load(Ordering::Relaxed) => {
@@ -200,14 +187,14 @@ impl Link {
     fn copy_to(&mut self, spool: &Spool) -> Result<(), String> {
         let mut buffer = vec![0; 256 << 10];
         while !self.progress.is_stopping.load(Ordering::Relaxed) {
-            match self.client.read(&mut buffer) {
+            match self.client.raw.read(&mut buffer) {
                 Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
                 Ok(_) => self.resume("it closed the connection")?,
-                Err(error) if is_retryable(&error) => {}
+                Err(error) if error.kind() == ErrorKind::TimedOut => {}
                 Err(error) => self.resume(&error.to_string())?,
             }
-            if let Err(error) = self.acknowledge() {
-                self.resume(&error.to_string())?;
+            if let Err(why) = self.acknowledge() {
+                self.resume(&why)?;
             }
         }
         Ok(())
@@ -244,7 +231,7 @@ impl Link {
     }
 
     /// Sends `REPLCONF ACK` if it is due or was requested.
-    fn acknowledge(&mut self) -> std::io::Result<()> {
+    fn acknowledge(&mut self) -> Result<(), String> {
         let ack_requested = self.progress.ack_requested.swap(false, Ordering::Relaxed);
         if !matches!(self.phase, Phase::Writes)
             || !ack_requested && self.acked_at.elapsed() < ACK_INTERVAL
@@ -253,7 +240,7 @@ impl Link {
         }
         self.acked_at = clock::now();
         let applied = IntText::unsigned(self.progress.applied.load(Ordering::Relaxed));
-        self.client.write_command(&[b"REPLCONF", b"ACK", applied.as_bytes()])
+        self.client.send(&[b"REPLCONF", b"ACK", applied.as_bytes()])
     }
 
     /// Reconnects and requests a partial resync.
@@ -298,17 +285,12 @@ impl Link {
 }
 
 /// Connects to the source and announces this tool's capabilities.
-fn handshake(source: &SourceServer) -> Result<Client, String> {
-    let mut client = connect(source, REPLY_TIMEOUT)?;
+fn handshake(source: &ConnectArgs) -> Result<Client, String> {
+    let mut client = Client::connect(source, REPLY_TIMEOUT)?;
     // Redis rejects this option, which is harmless.
     let _ = client.call(&[b"REPLCONF", b"version", VALKEY_VERSION]);
     client.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
     Ok(client)
-}
-
-/// Whether a read only timed out or was interrupted.
-fn is_retryable(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
 #[cfg(test)]
@@ -336,8 +318,7 @@ mod tests {
             }
             requests
         });
-        let (user, password) = (String::new(), String::new());
-        let source = SourceServer { host: "127.0.0.1".to_owned(), port, user, password, tls: None };
+        let source = ConnectArgs { host: "127.0.0.1".to_owned(), port, ..ConnectArgs::default() };
         handshake(&source).map(drop).expect("a rejected version is ignored");
         let requests = redis.join().expect("it ends");
         assert!(requests.contains("\r\nversion\r\n$5\r\n9.0.0\r\n"), "{requests}");

@@ -9,7 +9,6 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_config::{ConnectArgs, ImportExisting};
 use cairn_engine::IMPORT_LEDGER;
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
@@ -19,9 +18,9 @@ use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Value, Writer}
 use parking_lot::{Condvar, Mutex};
 
 use super::ledger::Ledger;
-use crate::compat;
+use crate::args::{ConnectArgs, ImportExisting};
+use crate::connection::Client;
 use crate::replies::field;
-use crate::resp_client::Client;
 
 /// Several connections let execution overlap with transmission.
 const CONNECTIONS: usize = 4;
@@ -468,7 +467,6 @@ pub(super) fn databases_with_keys(client: &mut Client) -> Result<Vec<u64>, Strin
         let page =
             match client.call_raw(&[b"CAIRN.DB", b"LIST", from.as_bytes(), b"COUNT", b"1000"])? {
                 Value::Array(page) => page,
-                Value::Error(text) if compat::lacks_database_list(&text) => return Ok(found),
                 // A user with a home gets NOPERM, and sees no further databases.
                 Value::Error(text) if !text.starts_with("NOPERM") => {
                     return Err(client.error_message(&text));

@@ -14,7 +14,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use cairn_config::ConnectArgs;
 use cairn_lua::Sha;
 use cairn_protocol::compat::newer_syntax::XAddNewerOptions;
 use cairn_protocol::database;
@@ -23,8 +22,12 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
 use super::{field_ttls, indexes, key_ttls};
-use crate::resp_client::Client;
-use crate::{compat, eprint_line};
+use crate::args::ConnectArgs;
+use crate::connection::Client;
+use crate::eprint_line;
+
+/// Maximum arguments of a multi-key write. Even, so that MSET's pairs stay together.
+const ARGS_MAX: usize = 8000;
 
 /// Caches which databases exist on the target.
 pub(super) struct Databases {
@@ -196,8 +199,13 @@ impl Translator {
             push_request(out, words.map(|(_, word)| word).collect::<Vec<_>>().into_iter());
             return Ok(1);
         }
-        if let Some(count) = compat::push_in_chunks(write, out) {
-            return Ok(count);
+        // A sharded target runs these as transactions, whose size is limited.
+        if is(0, &["DEL", "UNLINK", "MSET"]) && write.len() > ARGS_MAX {
+            let words: Vec<&[u8]> = write.iter().collect();
+            for chunk in words[1..].chunks(ARGS_MAX) {
+                push_request(out, [&words[..1], chunk].concat().into_iter());
+            }
+            return Ok((words.len() - 1).div_ceil(ARGS_MAX));
         }
         // RESTORE can have both kinds of expiry time.
         let (of_key, of_fields) = (key_ttls::postpone(write), field_ttls::postpone(write));
@@ -382,13 +390,12 @@ mod tests {
     }
 
     #[test]
-    fn large_variadic_commands_are_split() {
+    fn large_multi_key_commands_are_split() {
         let numbers: Vec<String> = (0..20_001).map(|n| n.to_string()).collect();
         let numbers: Vec<&[u8]> = numbers.iter().map(|number| number.as_bytes()).collect();
         for (head, count, pieces) in [
-            (&[&b"RPUSH"[..], b"k"][..], 20_001, 3),
-            (&[b"hset", b"k"], 20_000, 3),
-            (&[b"ZADD", b"k", b"NX", b"CH"], 20_000, 3),
+            (&[&b"RPUSH"[..], b"k"][..], 20_001, 1),
+            (&[b"unlink"], 20_001, 3),
             (&[b"MSET"], 16_000, 2),
             (&[b"DEL"], 7_999, 1),
             (&[b"SINTERSTORE", b"k"], 20_001, 1),

@@ -8,10 +8,9 @@
 use std::path::Path;
 
 use cairn_config::redis_files::Source;
-use cairn_config::{ImportArgs, MIN_MEMORY_BYTES, Settings};
-use cairn_host::host;
-use cairn_host::temp_dir;
+use cairn_config::{MIN_MEMORY_BYTES, Settings};
 use cairn_host::units::human_bytes;
+use cairn_host::{host, temp_dir};
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Value;
 
@@ -21,7 +20,8 @@ use super::replay::replay;
 use super::{
     REPLY_TIMEOUT, check_empty, describe_index, import_rdb, load_rdb, unsupported_message,
 };
-use crate::resp_client::Client;
+use crate::args::ImportArgs;
+use crate::connection::Client;
 use crate::{eprint_line, fetch_rdb};
 
 /// Memory allowed for a replay, as a multiple of the final data size. No key expires until the
@@ -62,11 +62,11 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MIN_MEMORY_BYTES);
     if !args.check {
         let mut target = Client::connect(&args.node, REPLY_TIMEOUT)?;
-        check_empty(&mut target, args.existing)?;
+        check_empty(&mut target, args.existing())?;
         let limit = target.info("memory")?.number("maxmemory");
         memory_bytes = memory_bytes.max(HEADROOM.saturating_mul(limit.unwrap_or(0)));
     }
-    let dir = temp_dir::unique(&args.temp, ".cairn-import-");
+    let dir = temp_dir::unique(&args.temp(), ".cairn-import-");
     let dir = dir.map_err(|why| format!("{why}; choose another --temp"))?;
     let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
     let private_args = private.import_args(args.skip_unsupported, args.quiet);
@@ -79,7 +79,7 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
         let if_full = format!(
             "the replay needs more than {} of memory, or more space in --temp {}",
             human_bytes(memory_bytes),
-            args.temp.display()
+            args.temp().display()
         );
         format!("{}. Nothing was written", private.explain(&why, &if_full))
     })?;

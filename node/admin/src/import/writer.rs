@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_config::ConnectArgs;
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::resp::Value;
 
 use super::REPLY_TIMEOUT;
-use crate::resp_client::Client;
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 
 /// Interval between PINGs on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ impl Writer {
         db: u64,
         is_stopping: &AtomicBool,
     ) -> Result<Option<String>, String> {
-        if self.used_at.elapsed() < PING_INTERVAL && !self.client.socket().is_closed() {
+        if self.used_at.elapsed() < PING_INTERVAL && self.client.raw.is_idle() {
             return Ok(None);
         }
         let reply = self.client.call_raw(&[b"PING"]);

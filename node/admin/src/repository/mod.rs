@@ -20,9 +20,9 @@ pub(super) use self::artifacts::artifacts_in;
 pub(super) use self::catalog::{LATEST, POINT_DISTANCE_MS_MAX, Target};
 pub(super) use self::parts::{PartWriter, base_folder};
 pub(super) use self::segments::Segment;
-use cairn_config::{Location, RepositoryArgs, read_secret};
 
 use self::storage::{Listed, Storage};
+use crate::args::Location;
 
 /// The key is not stretched, so it must be a random secret and not a password.
 const KEY_CHARS_MIN: usize = 32;
@@ -71,8 +71,7 @@ pub(super) struct Repository {
 }
 
 impl Repository {
-    pub(super) fn open(args: &RepositoryArgs) -> Result<Repository> {
-        let secret = args.key_file.as_deref().map(read_secret).transpose()?.or(args.key.clone());
+    pub(super) fn open(location: &Location, secret: Option<String>) -> Result<Repository> {
         let secret: Option<Arc<str>> = secret.map(|secret| secret.trim().into());
         if secret.as_ref().is_some_and(|secret| secret.len() < KEY_CHARS_MIN) {
             let remedy = "create one with `openssl rand -hex 32`";
@@ -81,7 +80,7 @@ impl Repository {
             )
             .into());
         }
-        let (storage, url): (Arc<dyn Storage>, _) = match &args.location {
+        let (storage, url): (Arc<dyn Storage>, _) = match location {
             Location::Bucket(url) => (Arc::new(s3::Bucket::open(url)?), url.clone()),
             Location::Directory(path) => {
                 (Arc::new(directory::Directory::open(path)?), path.display().to_string())

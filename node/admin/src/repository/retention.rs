@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use cairn_cluster::restore::point::Base;
-use cairn_config::Keep;
 
 use super::artifacts::{ARTIFACTS, LISTS};
 use super::parts::{BASES, base_folder};
 use super::segments::{LOG, hour};
 use super::{Result, Timeline, time_prefix};
+use crate::args::Keep;
 
 /// Holds an empty object that is named after the oldest retained point. It is written first, so that
 /// an interrupted deletion does not look like lost objects.

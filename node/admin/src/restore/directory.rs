@@ -6,12 +6,13 @@ use std::{fs, io};
 
 use cairn_cluster::membership::identity;
 use cairn_cluster::restore::standby;
-use cairn_config::{RedisFiles, RestoreArgs};
+use cairn_config::RedisFiles;
 use cairn_host::file_ownership::{Owner, is_running_as_root};
 use cairn_host::lock_file::{LOCK_FILE, LockFile};
 use cairn_host::private_files;
 use cairn_host::units::human_bytes;
 
+use crate::args::RestoreArgs;
 use crate::eprint_line;
 
 /// Creates the directory if necessary, and locks it.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use cairn_cluster::artifacts::file_store;
 use cairn_cluster::membership::identity::{self, IdentityFile};
-use cairn_config::{Durability, MIN_MEMORY_BYTES, RestoreArgs};
+use cairn_config::{Durability, MIN_MEMORY_BYTES};
 use cairn_host::units::human_bytes;
 use cairn_host::{atomic_file, clock, entropy};
 use cairn_replica::convert_standalone::prepare_pools;
@@ -16,6 +16,7 @@ use cairn_replica::recovery::{RESTORED, STANDALONE_NODE, pool_path};
 use cairn_store::{BackupError, BackupReader, Import, PoolOptions, StoreError, TransferError};
 
 use super::directory::{self, check_memory};
+use crate::args::RestoreArgs;
 use crate::backup::{Progress, summary, verify};
 use crate::eprint_line;
 
@@ -82,7 +83,7 @@ fn restore_into<R: Read>(
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
     let (head, is_sharded) = (backup.head(), backup.header().shards > 0);
-    let limit_bytes = match (args.memory, head.limit_bytes()) {
+    let limit_bytes = match (args.memory(), head.limit_bytes()) {
         (Some(given), _) => given,
         // Limits are per shard, and the node redistributes its memory at startup.
         _ if is_sharded => backup.header().live_bytes.max(MIN_MEMORY_BYTES),

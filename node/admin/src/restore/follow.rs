@@ -10,7 +10,6 @@ use cairn_cluster::artifacts::file_store;
 use cairn_cluster::restore::point::{Base, Point};
 use cairn_cluster::restore::pool::RestoredPool;
 use cairn_cluster::restore::standby::{self, Journal, Pools, State};
-use cairn_config::RestoreArgs;
 use cairn_host::file_ownership::{Owner, is_running_as_root};
 use cairn_host::temp_dir;
 use cairn_host::units::rfc3339;
@@ -20,6 +19,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_replica::log_records::Record;
 
 use super::{directory, download};
+use crate::args::RestoreArgs;
 use crate::repository::{
     Error, Fault, LATEST, PRESENCE_INTERVAL, Repository, Result, Target, artifacts_in,
 };

@@ -19,7 +19,7 @@ use cairn_cluster::restore::grace::{GRACE_MARGIN_MS, extend_ttls};
 use cairn_cluster::restore::install::{Role, install};
 use cairn_cluster::restore::pool::RestoredPool;
 use cairn_cluster::restore::standby::{self, Pools};
-use cairn_config::{Backups, DatabaseArgs, MIN_MEMORY_BYTES, RestoreArgs};
+use cairn_config::MIN_MEMORY_BYTES;
 use cairn_host::temp_dir::TempDir;
 use cairn_host::units::rfc3339;
 use cairn_host::{clock, signals, temp_dir};
@@ -28,6 +28,7 @@ use cairn_replica::recovery::pool_path;
 use super::backup::Sink;
 use super::repository::{LATEST, Repository, Target};
 use super::{eprint_line, print_line};
+use crate::args::{Backups, RestoreArgs};
 
 /// Restores, lists or verifies backups.
 ///
@@ -42,14 +43,14 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
     }
     let repository = match &args.from {
         Backups::File(path) => return file::restore(args, path.as_deref()),
-        Backups::Repository(repository) => Repository::open(repository)?,
+        Backups::Repository(location) => Repository::open(location, args.key.read()?)?,
     };
     let find = || {
         let target = repository.find(args.timeline.as_deref(), args.at_ms);
         target.inspect(|target| warn_if_early(target, args.at_ms))
     };
-    match &args.database {
-        Some(database) => restore_database(args, database, find()?),
+    match args.database() {
+        Some(name) => restore_database(args, &name, find()?),
         None if args.list => list(&repository, args.timeline.as_deref()),
         None if args.check => check(args, &repository),
         None if args.follow => follow::follow(args, &repository),
@@ -108,7 +109,8 @@ fn role(args: &RestoreArgs, target: &Target) -> Role {
     }
     let id =
         u128::from(crc32fast::hash(&to_json(&target.point))) << 64 | u128::from(target.time_ms);
-    Role::Member { part: args.part.0, parts: args.part.1, restore_id: id.to_le_bytes() }
+    let (part, parts) = args.part.unwrap_or((1, 1));
+    Role::Member { part, parts, restore_id: id.to_le_bytes() }
 }
 
 fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
@@ -119,16 +121,16 @@ fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
         let mut pools =
             download::pools(target, &role.shards(&sizes), (folder.path(), 0), args.quiet)?;
         pools.values_mut().try_for_each(RestoredPool::free_unused)?;
-        set_memory(&mut pools, args.memory, sizes.len() > 1)?;
+        set_memory(&mut pools, args.memory(), sizes.len() > 1)?;
         download::referenced_artifacts(&target.timeline, pools.values_mut(), dir)?;
         let (now_ms, mut extended) = (clock::wall_ms(), 0);
-        for pool in pools.values_mut().filter(|_| args.grace_ms > 0) {
+        for pool in pools.values_mut().filter(|_| args.grace_ms() > 0) {
             extended += extend_ttls(
                 pool,
                 None,
                 target.time_ms,
                 now_ms + GRACE_MARGIN_MS,
-                now_ms + args.grace_ms,
+                now_ms + args.grace_ms(),
             )?;
         }
         let keys: u64 = pools.values().map(|pool| pool.engine.store().view().all_keys()).sum();
@@ -139,7 +141,7 @@ fn restore_node(args: &RestoreArgs, target: &Target) -> Result<(), String> {
         let (id, seconds) = (&target.timeline.id, start.elapsed().as_secs_f64());
         eprint_line(&format!("restored {keys} keys of timeline {id} in {seconds:.1} s"));
         if extended > 0 {
-            let seconds = args.grace_ms / 1000;
+            let seconds = args.grace_ms() / 1000;
             eprint_line(&format!(
                 "{extended} expired or expiring TTLs now last {seconds} s; --grace 0 keeps \
                  them unchanged"
@@ -188,14 +190,9 @@ impl database::Source for PointSource {
     }
 }
 
-fn restore_database(
-    args: &RestoreArgs,
-    database: &DatabaseArgs,
-    target: Target,
-) -> Result<(), String> {
-    let (DatabaseArgs { node, name, new_name, keeps_existing, temp }, quiet) =
-        (database, args.quiet);
-    let temp = temp_dir::unique(temp, "cairn-restore-");
+fn restore_database(args: &RestoreArgs, name: &str, target: Target) -> Result<(), String> {
+    let (temp, quiet) = (args.temp.clone().unwrap_or_else(std::env::temp_dir), args.quiet);
+    let temp = temp_dir::unique(&temp, "cairn-restore-");
     let temp = temp.map_err(|why| format!("{why}; choose another --temp"))?;
     let path = temp.path().to_owned();
     signals::on_stop(move || {
@@ -206,11 +203,11 @@ fn restore_database(
         }
     });
     let request = database::Request {
-        node,
+        node: &args.node,
         name,
-        target: new_name.as_deref(),
-        keeps_existing: *keeps_existing,
-        grace_ms: args.grace_ms,
+        target: args.new_name.as_deref(),
+        keeps_existing: args.keep_existing,
+        grace_ms: args.grace_ms(),
         quiet,
     };
     database::restore_database(&mut PointSource { target, temp, quiet }, &request)

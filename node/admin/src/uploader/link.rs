@@ -5,14 +5,13 @@ use std::time::Duration;
 use cairn_cluster::membership::shards::backup_messages::{
     Topology, UploaderRequest, decode_reply, to_json,
 };
-use cairn_config::ConnectArgs;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::resp::Value;
 use serde::de::DeserializeOwned;
 
-use crate::compat;
+use crate::args::ConnectArgs;
+use crate::connection::Client;
 use crate::repository::{Timeline, is_timeline};
-use crate::resp_client::Client;
 
 /// Reply timeout of requests that a healthy node answers at once.
 pub(super) const QUICK: Duration = Duration::from_secs(5);
@@ -29,10 +28,7 @@ pub(crate) fn call<T: DeserializeOwned>(
 fn send(client: &mut Client, request: &UploaderRequest) -> Result<Result<Vec<u8>, String>, String> {
     Ok(match client.call_raw(&[b"CAIRN.BACKUP", b"CALL", &to_json(request)])? {
         Value::Bulk(reply) => Ok(reply),
-        Value::Error(text) => {
-            compat::check_backup_support(client.address(), &text)?;
-            Err(client.error_message(&text))
-        }
+        Value::Error(text) => Err(client.error_message(&text)),
         _ => Err(client.error_message("CAIRN.BACKUP has an unexpected reply")),
     })
 }

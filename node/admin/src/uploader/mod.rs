@@ -16,11 +16,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use self::collector::Collector;
+use crate::args::{BackupArgs, Keep};
 
 use self::link::Link;
 pub(super) use self::link::call;
 use cairn_cluster::restore::point::Point;
-use cairn_config::{BackupArgs, Keep};
 use cairn_host::units::{human_bytes, rfc3339};
 use cairn_host::{clock, entropy, signals};
 

@@ -5,8 +5,8 @@
 use cairn_protocol::resp::Value;
 
 use super::old_state::{OldKey, OldState};
+use crate::connection::Client;
 use crate::replies::{field, unsigned};
-use crate::resp_client::Client;
 
 /// Larger values are rewritten without a comparison.
 const COMPARED_BYTES_MAX: u64 = 64 << 20;

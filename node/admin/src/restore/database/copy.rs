@@ -16,8 +16,8 @@ use super::headroom::Headroom;
 use super::old_state::{OldKey, OldState};
 use super::target::Destination;
 use super::{Source, compare, large_values};
+use crate::connection::Client;
 use crate::replies::unsigned;
-use crate::resp_client::Client;
 
 /// A batch ends at this many keys or bytes.
 const BATCH_KEYS: usize = 500;

@@ -2,7 +2,7 @@
 
 use cairn_host::units::human_bytes;
 
-use crate::resp_client::Client;
+use crate::connection::Client;
 
 /// A full cache still takes a copy of 1/N of its size, like any other writes.
 const EVICTION_DIVISOR: u64 = 100;

@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_cluster::restore::pool::RestoredPool;
-use cairn_config::ConnectArgs;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::ids::ShardId;
 
@@ -28,8 +27,9 @@ use self::copy::{Copier, Counts};
 use self::headroom::Headroom;
 use self::old_state::OldState;
 use self::target::{Destination, Target};
+use crate::args::ConnectArgs;
 use crate::backup::Sink;
-use crate::resp_client::Client;
+use crate::connection::Client;
 use crate::{eprint_line, print_line, progress_bar};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,8 +8,8 @@ use cairn_store::Db;
 
 use super::Request;
 use super::old_state::OldState;
+use crate::connection::Client;
 use crate::replies::{field, items, number, unsigned};
-use crate::resp_client::Client;
 
 /// The longest part of a name that fits in a default name.
 const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - "restored--20270101T065327Z".len();
