@@ -60,6 +60,7 @@ mod pubsub;
 mod redis_8_10;
 mod redis_conf;
 mod redis_options;
+mod releases;
 mod remote_shard_notifications;
 mod replica_determinism;
 mod restore_database;

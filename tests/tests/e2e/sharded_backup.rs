@@ -147,25 +147,6 @@ fn a_backup_of_shards_on_several_nodes_is_point_in_time() {
     }
 }
 
-/// 7dc2bc77 wrote the fixture: two shards of engine version 4, with a snapshot and a tenant.
-#[test]
-fn engine_4_shards_open_intact_and_accept_fenced_operations() {
-    let scratch = Scratch::new(Medium::Memory);
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/engine_4.cairn");
-    let dir = scratch.path().join("node");
-    restore(&["--from", file, "--dir", text(&dir)], &[]).expect("it is restored");
-    let node = NodeOptions::new(&dir).unauthenticated().start();
-    let mut conn = node.connect();
-    let values = |conn: &mut Conn| ["a", "b"].map(|key| ok(conn, &["GET", key]));
-    assert_eq!(values(&mut conn), ["new", "new"]);
-    assert_eq!(ok(&mut conn, &["CAIRN.IN", "@ada", "GET", "own"]), "data");
-    ok(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
-    assert_eq!(values(&mut conn), ["old", "old"]);
-    assert_eq!(ok(&mut conn, &["CAIRN.TENANT", "DELETE", "ada"]), "1");
-    ok(&mut conn, &["FLUSHALL"]);
-    assert_eq!(ok(&mut conn, &["DBSIZE"]), "0");
-}
-
 // Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
