@@ -1,14 +1,7 @@
-//! Recognises the errors of older Cairn builds, Redis and Valkey that have no code of their own. No
-//! other module matches an error's message.
+//! Recognises the errors of Redis and Valkey that have no code of their own. No other module matches
+//! an error's message.
 
-use cairn_protocol::Cause;
 use cairn_protocol::error::code_of;
-
-/// Returns the cause of an error from any build.
-pub(crate) fn cause_of(error: &str) -> Option<Cause> {
-    let is_stale_stamp = || error.starts_with("TOOLATE the time is over a minute");
-    Cause::of(error).or_else(|| is_stale_stamp().then_some(Cause::StaleStamp))
-}
 
 /// Whether the server lacks the command that it answered with `error`.
 pub(crate) fn lacks_command(error: &str) -> bool {
@@ -28,18 +21,6 @@ pub(crate) fn lacks_resp3(error: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_stale_stamp_is_recognised_by_its_subcode_or_its_old_text() {
-        for (error, wanted) in [
-            ("TOOLATE any text [STALESTAMP]", Some(Cause::StaleStamp)),
-            ("TOOLATE the time is over a minute old, or its id", Some(Cause::StaleStamp)),
-            ("TOOLATE for a bid", None),
-            ("ERR no such key [STALESTAMP]", None),
-        ] {
-            assert_eq!(cause_of(error), wanted, "{error}");
-        }
-    }
 
     #[test]
     fn missing_features_are_told_from_other_errors() {

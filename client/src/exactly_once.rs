@@ -7,7 +7,6 @@ use cairn_protocol::Cause;
 use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
 
-use crate::compat;
 use crate::error::Error;
 use crate::request::Request;
 use crate::request_ids::Stamp;
@@ -113,7 +112,7 @@ fn after_retry(request: &Request, outcome: &Outcome) -> NextAction {
 
 fn refuses_stamp(reply: &Value) -> bool {
     let Value::Error(text) = reply else { return false };
-    matches!(compat::cause_of(text), Some(Cause::DedupUnavailable | Cause::StaleStamp))
+    matches!(Cause::of(text), Some(Cause::DedupUnavailable | Cause::StaleStamp))
 }
 
 fn has_code(reply: &Value, codes: &[&str]) -> bool {

@@ -359,7 +359,6 @@ async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
         ("INCR k", "-TRYAGAIN,:1", "ab", "Int(1)"),
         ("INCR k", "-NOONCE,cut", "a-", "ConnectionLost"),
         ("INCR k", "-TOOLATE any text [STALESTAMP],cut", "a-", "ConnectionLost"),
-        ("INCR k", "-TOOLATE the time is over a minute old,cut", "a-", "ConnectionLost"),
         ("INCR k", "-TOOLATE for a bid", "a", "TOOLATE"),
         ("EVAL s 1 k", "-TRYAGAIN,:1", "aa", "Int(1)"),
         ("INCR k,INCR k", ":1,-TRYAGAIN,:1,:2", "abab", "Int(2)"),

@@ -21,17 +21,6 @@ pub const NO_SUCH_NAME: WireError = WireError::Static(
     "NOSUCHDB no database has that name here: write to it first; a branch is written database/branch, or /branch",
 );
 
-/// The error for any name while some node of the cluster runs an older engine.
-pub const NOT_UPGRADED: WireError = WireError::Static(
-    "ERR databases can have names once all nodes of the cluster run this version",
-);
-
-/// The error for a name that only the latest engine version supports.
-pub const NAME_TOO_NEW: WireError = WireError::Static(
-    "ERR until all nodes of the cluster run this version, names can have only letters, digits and \
-     _-.:@+=, and tenants have no named databases",
-);
-
 /// The part of a name before its slash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family<'a> {

@@ -86,7 +86,7 @@ mod tests {
             set_dedup_id(&mut op, 0, Some(DedupId::default()));
             let read = OpRef::decode(&op).unwrap();
             assert_eq!((read.fence(), read.dedup_id()), (Some(fence), Some(DedupId::default())));
-            assert_eq!((read.db, &read.argv()[1], read.engine_version()), (db, &b"SYNC"[..], 5));
+            assert_eq!((read.db, &read.argv()[1]), (db, &b"SYNC"[..]));
         }
     }
 }

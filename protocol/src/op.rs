@@ -35,7 +35,6 @@
 use std::fmt;
 
 use crate::command::CommandId;
-use crate::compat::Rule;
 use crate::database;
 use crate::fence::Fence;
 use crate::once::{DEDUP_ID_BYTES, DedupId};
@@ -521,14 +520,6 @@ impl<'a> OpRef<'a> {
     #[inline]
     pub fn fence(&self) -> Option<Fence> {
         self.fence
-    }
-
-    /// Returns the minimum engine version required. Staged arguments are values, so they never
-    /// affect it.
-    #[must_use]
-    pub fn engine_version(&self) -> u16 {
-        let needed = self.command.spec().engine_version_in(self.db, self.argv());
-        if self.fence.is_some() { needed.max(Rule::Fencing.since()) } else { needed }
     }
 
     /// Returns whether any argument is staged.

@@ -27,7 +27,7 @@ pub enum Action {
 
 impl Action {
     /// Encodes the action as one alphanumeric word. The snapshot encodings must match those of
-    /// released builds.
+    /// the previous release.
     #[must_use]
     pub fn encode(&self) -> String {
         let (kind, name): (_, &[u8]) = match self {

@@ -1,6 +1,6 @@
 //! Classifies the shard errors that the requesting node or client library acts on.
 //!
-//! Shards send each other the same replies that clients get, and released builds parse them too, so
+//! Shards send each other the same replies that clients get, and the previous release parses them too, so
 //! each cause has fixed text in its reply. Only this module knows that text: it builds and
 //! recognises these errors.
 

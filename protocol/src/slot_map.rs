@@ -159,11 +159,7 @@ impl ShardMap {
         }
         if let Some(Operation { id, action }) = &self.operation {
             let action = action.as_ref().map_or("prepare".to_owned(), Action::encode);
-            let _ = match action.strip_prefix('r').filter(|_| *id == 0) {
-                // A coordinator on an older build can resume a rollback in this format.
-                Some(rollback) => writeln!(text, "rollback {rollback}"),
-                None => writeln!(text, "operation {id} {action}"),
-            };
+            let _ = writeln!(text, "operation {id} {action}");
         }
         if let Committed { revision: revision @ 1.., request } = self.committed {
             let _ = writeln!(text, "committed {revision} {request}");
@@ -247,6 +243,7 @@ impl ShardMap {
                 self.recovering.insert(ShardId(words.next()?.parse().ok()?));
             }
             "discards" => self.discards = words.next()?.parse().ok()?,
+            // Stored by engines before 5.
             "rollback" => {
                 let action = Some(Action::decode(&format!("r{}", words.next()?))?);
                 self.operation = Some(Operation { id: 0, action });
@@ -462,7 +459,9 @@ mod tests {
             assert_eq!(ShardMap::decode(&map.encode()).as_ref(), Ok(&map));
         }
         let text = map.encode();
-        assert!(text.contains("\nrollback d61200a\n"), "as released builds write it: {text}");
+        let stored = text.replace("\noperation 0 rd61200a\n", "\nrollback d61200a\n");
+        assert_ne!(stored, text);
+        assert_eq!(ShardMap::decode(&stored).as_ref(), Ok(&map), "as engine 4 stored it");
         assert!(ShardMap::decode(&format!("{text}later 5\n")).is_ok(), "a newer build says more");
         let cut = text.trim_end().rsplit_once('\n').unwrap().0;
         for bad in ["", "cairn-shards 2", cut, &text.replace("units 0 ", "units 1 ")] {

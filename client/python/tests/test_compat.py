@@ -1,4 +1,4 @@
-"""Errors are recognized from servers of any version."""
+"""Errors are recognized from Cairn, Redis and Valkey."""
 
 import pytest
 from redis import ResponseError
@@ -10,12 +10,11 @@ from cairn_kv import _compat
     ("text", "expected"),
     [
         ("TOOLATE any text [STALESTAMP]", True),
-        ("TOOLATE the time is over a minute old, or its id has had a later one", True),
         ("TOOLATE for a bid", False),
         ("no such key [STALESTAMP]", False),
     ],
 )
-def test_a_stale_stamp_is_recognized_by_subcode_or_old_text(text: str, expected: bool) -> None:
+def test_a_stale_stamp_is_recognized_by_its_subcode(text: str, expected: bool) -> None:
     assert _compat.is_stale_stamp(ResponseError(text)) is expected
 
 

@@ -441,7 +441,7 @@ impl Selector {
         if !channels.is_empty() {
             text.push(b' ');
         }
-        // Omit `alldbs`, which older builds and Redis do not know.
+        // Omit `alldbs`, which Redis does not know.
         if self.databases != Databases::All {
             text.extend_from_slice(self.databases.describe().as_bytes());
             text.push(b' ');

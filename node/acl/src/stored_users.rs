@@ -125,18 +125,6 @@ pub fn push_count(batch: &mut Batch) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
-/// Adds the operations that restore `rules` after a snapshot rollback reverted the users to
-/// `existing`.
-pub fn push_restore(batch: &mut Batch, (rules, changes): (&Rules, u64), existing: &Rules) {
-    for (name, rules) in rules {
-        write(batch, CommandId::Set, &[&key(name), rules]);
-    }
-    for name in existing.keys().filter(|name| !rules.contains_key(*name)) {
-        write(batch, CommandId::Del, &[&key(name)]);
-    }
-    write(batch, CommandId::Set, &[CHANGES, (changes + 1).to_string().as_bytes()]);
-}
-
 /// Adds a read of a user's rules.
 pub fn push_read(batch: &mut Batch, name: &[u8]) {
     read_record(batch, &key(name));

@@ -28,7 +28,7 @@ mod search;
 mod transfer;
 mod values;
 
-pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_V6, ENGINE_VERSION, ENGINE_VERSION_BASE};
+pub use base::compat::{ENGINE_V4, ENGINE_V5, ENGINE_V6, ENGINE_VERSION, ENGINE_VERSION_OLDEST};
 pub use base::effects::Effects;
 pub use base::expiry::{exists_at, has_passed};
 #[cfg(debug_assertions)]
@@ -111,5 +111,5 @@ pub use transfer::rdb_export::{
 };
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use transfer::temporary_pool::TemporaryPool;
-pub use values::encoding_limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};
+pub use values::encoding_limits::{LIMITS, Limit, LimitKind, Limits};
 pub use values::rdb;

@@ -31,7 +31,6 @@ use cairn_engine::{
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::{NodeId, Term};
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations, set_fence};
@@ -112,8 +111,6 @@ pub struct Batch {
     scripts: bool,
     /// Some operations use snapshots or branches, which cannot be executed speculatively.
     forks: bool,
-    /// The preferred engine version, used if every member has it; 0 for none.
-    preferred_version: u16,
     /// The required engine version; 0 for any.
     engine_version: u16,
     /// Refers to the batch's operations if they exceed one log record and are therefore staged
@@ -178,29 +175,15 @@ pub struct Batch {
     located: Option<(SlotId, u64)>,
 }
 
-/// Steps of a batch that another shard has to execute.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misrouted {
-    /// The steps with these zero-based indexes.
-    Steps(Vec<u32>),
-    /// The replies came from an older build, which sends no indexes. Misrouted steps are recognized
-    /// by their error reply.
-    ByReply,
-}
-
-impl Default for Misrouted {
-    fn default() -> Misrouted {
-        Misrouted::Steps(Vec::new())
-    }
-}
+/// The zero-based indexes of a batch's steps that another shard has to execute.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Misrouted(Vec<u32>);
 
 impl Misrouted {
     #[cold]
     fn add(&mut self, step: usize) {
-        if let Misrouted::Steps(steps) = self {
-            // The cast cannot overflow: a batch's size limit also bounds its number of steps.
-            steps.push(step as u32);
-        }
+        // The cast cannot overflow: a batch's size limit also bounds its number of steps.
+        self.0.push(step as u32);
     }
 }
 
@@ -263,11 +246,6 @@ impl Batch {
         self.wide
     }
 
-    /// Returns the preferred engine version, used if every member has it.
-    pub(crate) fn preferred_engine_version(&self) -> u16 {
-        self.preferred_version
-    }
-
     /// Returns the required engine version; 0 for any.
     pub fn engine_version(&self) -> u16 {
         self.engine_version
@@ -306,11 +284,8 @@ impl Batch {
             .flat_map(DeliveryAttempt::operations)
             .any(|op| is_amplifying(&op));
         let tried = delivery_attempts.iter().flat_map(DeliveryAttempt::operations);
-        let needed = tried.map(|op| op.engine_version());
+        let needed = tried.map(|op| op.command.spec().engine_version);
         self.engine_version = needed.fold(self.engine_version, u16::max);
-        let better = delivery_attempts.iter().flat_map(DeliveryAttempt::operations);
-        let better = better.map(|op| op.command.spec().extended_in_version);
-        self.preferred_version = better.fold(self.preferred_version, u16::max);
         self.delivery_attempts = delivery_attempts;
     }
 
@@ -386,8 +361,7 @@ impl Batch {
         self.wide |= !staged.is_empty() || is_amplifying_command(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
         self.forks |= forks(spec.id);
-        self.preferred_version = self.preferred_version.max(spec.extended_in_version);
-        self.engine_version = self.engine_version.max(spec.engine_version_in(db, argv));
+        self.engine_version = self.engine_version.max(spec.engine_version);
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
@@ -428,10 +402,8 @@ impl Batch {
         self.wide |= operations(body).flatten().any(|op| is_amplifying(&op));
         self.scripts |= commands.iter().any(|spec| spec.answered_by == AnsweredBy::Script);
         self.forks |= commands.iter().any(|spec| forks(spec.id));
-        let needed = operations(body).flatten().map(|op| op.engine_version());
+        let needed = operations(body).flatten().map(|op| op.command.spec().engine_version);
         self.engine_version = needed.fold(self.engine_version, u16::max);
-        let better = commands.iter().map(|spec| spec.extended_in_version);
-        self.preferred_version = better.fold(self.preferred_version, u16::max);
         self.write_count += 1;
         self.inner_count += commands.len() as u32;
         self.push_step(Source::Write, silent, self.writes.len() - start);
@@ -502,7 +474,6 @@ impl Batch {
         let start = self.writes.len() - step.len as usize;
         set_fence(&mut self.writes, start, fence);
         step.len = (self.writes.len() - start) as u32;
-        self.engine_version = self.engine_version.max(Rule::Fencing.since());
     }
 
     /// Adds a precomputed reply, written by `write`.
@@ -645,7 +616,7 @@ impl Batch {
         }
         self.steps.clear();
         (self.write_count, self.inner_count, self.wide, self.forks) = (0, 0, false, false);
-        (self.engine_version, self.preferred_version) = (0, 0);
+        self.engine_version = 0;
         (self.located, self.staged, self.estimate) = (None, None, None);
         (self.guard, self.split, self.rest) = (None, None, None);
         (self.sender, self.logs_reads, self.is_unlogged) = (None, false, false);

@@ -41,7 +41,7 @@ const BORROW_DIVISOR: u64 = 2;
 fn borrows_for_snapshots(engine: &Engine) -> bool {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
-    // The pool of a member on an older build would not grow.
+    // Entries of engines before 4 replay with the capacity that they had.
     let may_grow = store.supports(Rule::WriteAdmission) && !store.is_storage_full();
     has_snapshots && engine.evicts() && may_grow
 }
@@ -151,7 +151,6 @@ pub(crate) fn choose<'a>(
     let coming: u64 = in_flight.clone().map(|entry| entry.need).sum();
     let going: u64 = in_flight.clone().map(|entry| entry.freed).sum();
     let more = (wanted.need + AHEAD_BYTES).min(whole).saturating_add(coming);
-    let budget = budget.filter(|_| store.supports(Rule::WriteAdmission));
     wanted.short = match budget {
         None => store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going),
         Some(budget) => budget.over_cap_bytes.saturating_sub(going),
@@ -254,7 +253,7 @@ pub(crate) fn evict(
 
 /// Returns the memory that a batch may need, including its delivery attempts.
 pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_afterwards: bool) -> u64 {
-    if capacity::is_import(batch) && engine.store().supports(Rule::SharedLimit) {
+    if capacity::is_import(batch) {
         return 0;
     }
     if evicts_afterwards {

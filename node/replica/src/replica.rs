@@ -19,8 +19,8 @@ mod apply_progress;
 mod applying;
 mod checkpoint_schedule;
 mod checkpointing;
-mod compat;
 mod engine_lock;
+mod engine_version;
 mod follower_pacing;
 mod full_sync;
 mod group;
@@ -54,7 +54,6 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use cairn_engine::{Engine, Eviction};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::Db;
 use cairn_store::log::Log;
@@ -163,8 +162,8 @@ pub struct Replica {
     pub backups: Backups,
     /// The end of the pause for a restore point, in executor nanoseconds; 0 without one.
     backup_pause_end: AtomicU64,
-    /// The newest engine version that all members have advertised.
-    common_version: AtomicU16,
+    /// The engine version of the last applied switch that was observed, or 0.
+    switched_version: AtomicU16,
     /// The engine version that the first shard has switched to, which every node therefore
     /// supports.
     cluster_version: AtomicU16,
@@ -215,9 +214,9 @@ impl Replica {
         self.raft.view()
     }
 
-    /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
+    /// Assigns dedup ids that make a batch safe to retry, if it writes.
     pub fn assign_dedup_ids(&self, batch: &mut Batch, always_records_reply: bool) {
-        if batch.lacks_dedup_ids() && !self.is_standalone() && self.supports(Rule::Deduplication) {
+        if batch.lacks_dedup_ids() && !self.is_standalone() {
             let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
             batch.assign_dedup_ids(sender, always_records_reply);
         }
@@ -246,7 +245,7 @@ impl Replica {
     /// Fires timers and runs pending background work. Called by the driver thread or a simulation.
     pub fn run_due_work(self: &Arc<Self>) {
         self.executor.fire_timers();
-        self.upgrade_when_idle();
+        self.switch_engine_when_idle();
         self.drive_briefly();
         self.check_consensus();
     }

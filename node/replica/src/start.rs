@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-use cairn_engine::encode_memory;
+use cairn_engine::{ENGINE_VERSION_OLDEST, encode_memory};
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_protocol::command::CommandId;
 use cairn_raft::runtime::Executor;
@@ -66,6 +66,9 @@ pub fn start(
             replica.pool.release(published);
             replica.resume();
         }
+    } else if replica.is_standalone() && replica.switched_version() < ENGINE_VERSION_OLDEST {
+        // Any entry makes the replica switch first, so that no client meets an older engine.
+        propose_limit(&replica, capacity_bytes)?;
     }
     Ok((replica, checkpointer, found))
 }

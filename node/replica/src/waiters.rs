@@ -145,8 +145,6 @@ pub struct Waiter {
     /// attempt.
     op_with_resolved_ids: OnceLock<Vec<u8>>,
     proto: Proto,
-    /// Whether the client's node runs an older build, which reads deliveries from its own replica.
-    reads_log: bool,
     /// When a pending stream entry becomes claimable for it; 0 if not computed.
     claim_ms: AtomicU64,
     state: Mutex<State>,
@@ -544,30 +542,11 @@ impl Waiters {
 
     /// Registers a client with its encoded operation, until [`Waiters::forget`].
     pub fn add(&self, who: Recipient, op: Vec<u8>, proto: Proto) -> Arc<Waiter> {
-        self.add_as(who, op, proto, false)
-    }
-
-    /// Like [`Self::add`], with `reads_log` for a client of an older build.
-    pub fn add_as(
-        &self,
-        who: Recipient,
-        op: Vec<u8>,
-        proto: Proto,
-        reads_log: bool,
-    ) -> Arc<Waiter> {
         let (op_with_resolved_ids, state) = (OnceLock::new(), Mutex::default());
         let claim_ms = AtomicU64::new(0);
         let tenant = OpRef::decode(&op).ok().and_then(|op| database::tenant(op.db));
-        let waiter = Arc::new(Waiter {
-            who,
-            tenant,
-            op,
-            op_with_resolved_ids,
-            proto,
-            reads_log,
-            claim_ms,
-            state,
-        });
+        let waiter =
+            Arc::new(Waiter { who, tenant, op, op_with_resolved_ids, proto, claim_ms, state });
         self.wait_queue.lock().clients.insert(who, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
         waiter
@@ -795,7 +774,7 @@ impl Waiters {
     fn enqueue_unlogged(&self, engine: &Engine, waiter: &Arc<Waiter>, term: Term) -> bool {
         let mut wait_queue = self.wait_queue.lock();
         let mut state = waiter.state.lock();
-        if wait_queue.term != term || waiter.reads_log || state.leaves {
+        if wait_queue.term != term || state.leaves {
             return false;
         }
         state.is_tried = false;
@@ -921,7 +900,7 @@ impl Waiters {
 
     /// Retains a remote client's delivery until its node has it.
     fn retain_delivery(&self, waiter: &Waiter, found: &DeliveryResult) {
-        if self.is_shared() && !waiter.reads_log && waiter.who.node != self.node {
+        if self.is_shared() && waiter.who.node != self.node {
             self.deliveries.lock().add(waiter.who, found.clone());
             self.has_unreported_deliveries.store(true, Ordering::Relaxed);
         }
@@ -978,16 +957,15 @@ impl Waiters {
     }
 
     /// Returns which results the client's node has acknowledged, so that other replicas can discard
-    /// them. Returns `None` if that node reads results from its own replica.
-    fn received(&self, waiter: &Waiter) -> Option<DeliveryAck> {
-        let received = || match waiter.who.node == self.node {
+    /// them.
+    fn received(&self, waiter: &Waiter) -> DeliveryAck {
+        match waiter.who.node == self.node {
             true => DeliveryAck {
                 upto: LogIndex(self.delivered_upto.load(Ordering::Relaxed)),
                 below: u64::MAX,
             },
             false => self.deliveries.lock().received(waiter.who.node),
-        };
-        (!waiter.reads_log).then(received)
+        }
     }
 
     /// Records contact from the node that owns `wait`, and returns the id of that node's queue. If

@@ -51,15 +51,13 @@ impl Node {
             // not end up doing the replica's work for other tasks.
             shared.first_replica().wait_for_engine().await;
             acl::refresh_users(shared);
-            if shared.first_replica().leads() {
+            let first = shared.first_replica();
+            if first.leads() && first.read().store().limit_bytes() == 0 {
+                // A new group's first leader sets the memory limit for all replicas.
                 let mut client =
                     ShardClient::new(shared.shards.first(), 0, &self.stats, &mut submission);
-                self.maintain_users(&mut client).await;
-                if shared.first_replica().read().store().limit_bytes() == 0 {
-                    // A new group's first leader sets the memory limit for all replicas.
-                    eviction::set_limit(&mut client, self.capacity_bytes).await;
-                    client.batch().take_replies(&mut Vec::new());
-                }
+                eviction::set_limit(&mut client, self.capacity_bytes).await;
+                client.batch().take_replies(&mut Vec::new());
             }
             limit_compared = limit_compared || self.compare_limit();
             if tick % RUN_MARKER_TICKS == 0
@@ -101,21 +99,6 @@ impl Node {
         for replica in replicas {
             replica.review_retention(|node| self.shared.shard_manager.is_responsive(node));
         }
-    }
-
-    /// Restores the current users after a data rollback.
-    async fn maintain_users(&self, client: &mut ShardClient<'_>) {
-        let shared = &self.shared;
-        let is_due = {
-            let engine = client.replica().read();
-            shared.acl.restore_after_rollback(engine.store().view(), &mut client.batch())
-        };
-        if !is_due {
-            return;
-        }
-        client.run().await;
-        client.batch().take_replies(&mut Vec::new());
-        acl::refresh_users(shared);
     }
 
     /// Warns if `--memory` differs from the cluster's committed limit, which takes precedence.

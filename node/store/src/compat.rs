@@ -6,9 +6,7 @@
 use cairn_protocol::compat::Rule;
 
 use crate::collection::Edit;
-use crate::layout::pool::{
-    ARTIFACTS, DATABASES, DERIVED, ENGINE_V4, ENGINE_V5, ENGINE_V6, FULL_LIMIT, JSON,
-};
+use crate::layout::pool::{ENGINE_V4, ENGINE_V5, ENGINE_V6, FULL_LIMIT};
 use crate::pool::Store;
 
 impl Store {
@@ -32,11 +30,6 @@ impl Store {
         [(ENGINE_V6, 6), (ENGINE_V5, 5), (ENGINE_V4, 4)]
             .into_iter()
             .find_map(|(feature, version)| (self.features & feature != 0).then_some(version))
-    }
-
-    /// Whether the pool has ever held data that requires engine version 3.
-    pub fn needs_engine_v3(&self) -> bool {
-        self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
 
     /// Switches to engine version 2, which lets content use the whole memory limit. Version 1

@@ -47,8 +47,7 @@ pub enum Class {
     Heartbeat,
     /// Bulk data: snapshots and large replies.
     Snapshot,
-    /// Pub/sub messages. Only for peers whose Hello has
-    /// [`FEATURE_PUBSUB`](cairn_protocol::cluster::envelope::FEATURE_PUBSUB).
+    /// Pub/sub messages.
     Messages,
 }
 
@@ -366,7 +365,7 @@ pub trait Transport: Send + Sync + 'static {
     fn peers(&self) -> Vec<PeerStatus>;
 
     /// Whether a peer advertised `feature` in its Hello.
-    fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+    fn has_feature(&self, node: NodeId, feature: u16) -> bool {
         let peer = self.peers().into_iter().find(|peer| peer.node == node);
         peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.has_feature(feature))
     }

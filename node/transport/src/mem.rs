@@ -461,13 +461,8 @@ impl Transport for MemTransport {
             address: peer.address.clone(),
             // All nodes run this build. Report a Hello only for peers that have replied.
             hello: peer.links.iter().any(|link| link.received_bytes > 0).then(|| Hello {
-                node: *node,
-                cluster,
-                versions: (envelope::VERSION, envelope::VERSION),
-                features: envelope::FEATURES,
-                boot_id: [0; 16],
-                class: 0,
                 address: peer.address.clone(),
+                ..Hello::of_this_build(*node, cluster)
             }),
             links: peer.links.clone(),
         };

@@ -20,8 +20,7 @@ pub enum ArtifactRequest {
     Fetch(Artifact),
     /// Send the chunk at this offset. Replies with [`ArtifactReply::Chunk`] or [`ArtifactReply::Failed`].
     Read(ArtifactId, u64),
-    /// Like a read, but first verifies the chunk against this descriptor. Older builds treat it as
-    /// [`ArtifactRequest::Read`].
+    /// Like a read, but first verifies the chunk against this descriptor.
     ReadChecked(Artifact, u64),
     /// List the artifacts that the node needs. Replies with [`ArtifactReply::Needs`].
     Needs {

@@ -25,46 +25,24 @@
 
 use std::fmt;
 
+pub use super::kinds::Kind;
 use crate::ids::{ClusterId, NodeId, ShardId};
 
 /// The first bytes of every message.
 pub const MAGIC: [u8; 4] = *b"CRNP";
 /// This build's protocol version.
 pub const VERSION: u16 = 1;
-/// The feature bits that this build supports. A sender sets those needed to read a message
-/// correctly, and only for peers whose Hello advertises them.
-pub const FEATURES: u64 = ENGINE_2
-    | FEATURE_CLIENT_ADDRESS
-    | FEATURE_PUBSUB
-    | FEATURE_DELIVERIES
-    | ENGINE_3
-    | ENGINE_4
-    | ENGINE_5
-    | ENGINE_6
-    | FEATURE_READ_INDEX;
-/// The engine can apply entries of version 2. A leader proposes none until every member advertises
+/// The feature bits of this build's Hello.
+pub const FEATURES: u16 = READ_BY_RELEASE_0_1 | ENGINE_5 | ENGINE_6;
+/// Features that every supported peer has. Release 0.1.0 uses them only if they are advertised.
+const READ_BY_RELEASE_0_1: u16 = 1 | 2 | 16 | 32 | 64 | 128 | 1024;
+/// The engine can apply entries of version 5. Tells fb6c0cc3 from earlier builds of 0.1.0.
+pub const ENGINE_5: u16 = 2048;
+/// The engine can apply entries of version 6. A leader proposes none until every member advertises
 /// this.
-pub const ENGINE_2: u64 = 1;
-/// The engine can apply entries of version 3.
-pub const ENGINE_3: u64 = 64;
-/// The engine can apply entries of version 4.
-pub const ENGINE_4: u64 = 128;
-/// The engine can apply entries of version 5.
-pub const ENGINE_5: u64 = 2048;
-/// The engine can apply entries of version 6.
-pub const ENGINE_6: u64 = 8192;
-/// The node supports [`PeerRequest::ReadIndex`](super::forward::PeerRequest::ReadIndex) and
-/// [`PeerRequest::KeyAccesses`](super::forward::PeerRequest::KeyAccesses).
-pub const FEATURE_READ_INDEX: u64 = 1024;
-/// A Hello may append the sender's client address to its peer address, after a space.
-pub const FEATURE_CLIENT_ADDRESS: u64 = 2;
-/// The node accepts [`Kind::Messages`], on a dedicated connection.
-pub const FEATURE_PUBSUB: u64 = 16;
-/// The node supports [`PeerRequest::Enqueue`](super::forward::PeerRequest::Enqueue) and related requests, and
-/// replies that list the unexecuted commands ([`NUMBERED`](super::forward::NUMBERED)).
-pub const FEATURE_DELIVERIES: u64 = 32;
+pub const ENGINE_6: u16 = 8192;
 /// Not a capability, and so not in [`FEATURES`]: the node runs with `--prefer-follower`.
-pub const PREFERS_FOLLOWER: u64 = 4096;
+pub const PREFERS_FOLLOWER: u16 = 4096;
 /// Size of an envelope.
 pub const BYTES: usize = 88;
 /// Maximum head size: enough for a heartbeat of 10,000 groups or an append of 40,000 entries.
@@ -81,59 +59,6 @@ const _: () = {
     assert!(HEAD_BYTES_MAX < u32::MAX as usize);
     assert!(PAYLOAD_BYTES_MAX < u32::MAX as usize);
 };
-
-macro_rules! kinds {
-    ($($(#[doc = $doc:literal])+ $name:ident = $number:literal,)+) => {
-        /// The message type. A request and its reply share the number.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        #[repr(u8)]
-        pub enum Kind { $($(#[doc = $doc])+ $name = $number,)+ }
-
-        impl Kind {
-            /// All message kinds.
-            pub const ALL: &[Kind] = &[$(Kind::$name,)+];
-
-            fn from_number(number: u8) -> Option<Kind> {
-                match number { $($number => Some(Kind::$name),)+ _ => None }
-            }
-        }
-    };
-}
-
-kinds! {
-    /// The handshake: the first message on every connection.
-    Hello = 1,
-    /// Discovery among nodes that were started together.
-    Introduce = 2,
-    /// Bootstraps a cluster from these nodes.
-    Found = 3,
-    /// A request to join the cluster.
-    Join = 4,
-    /// A combined heartbeat for all Raft groups that two nodes share.
-    Heartbeat = 5,
-    /// Entries for a follower's log.
-    Append = 6,
-    /// A candidate's vote request.
-    Vote = 7,
-    /// A pre-vote request, which checks whether the sender could win an election.
-    PreVote = 8,
-    /// A leadership transfer.
-    TransferLeader = 9,
-    /// Starts or resumes a snapshot transfer.
-    SnapshotBegin = 10,
-    /// A chunk of a snapshot.
-    SnapshotChunk = 11,
-    /// Completes a snapshot transfer.
-    SnapshotEnd = 12,
-    /// Client commands forwarded to the shard's leader.
-    Forward = 13,
-    /// Requests the index that must be applied before a linearizable read.
-    ReadIndex = 14,
-    /// Pub/sub messages and subscriber counts.
-    Messages = 15,
-    /// A rejection, which may replace any reply.
-    Refused = 127,
-}
 
 /// The header of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -388,7 +313,7 @@ fn check_frame(bytes: &[u8; BYTES]) -> Result<(), EnvelopeError> {
     if u32_at(bytes, HEADER_CRC_AT) != crc32fast::hash(&bytes[..HEADER_CRC_AT]) {
         return Err(EnvelopeError::HeaderCrc);
     }
-    let unknown = u64_at(bytes, 8) & !FEATURES;
+    let unknown = u64_at(bytes, 8) & !u64::from(FEATURES);
     if unknown != 0 {
         return Err(EnvelopeError::Features { unknown });
     }

@@ -1,8 +1,8 @@
 //! Typed requests that a node sends to a shard's leader, on behalf of clients or an operator.
 //!
-//! On the wire each is a [`Forward`], distinguished by its flags. A build that does not know a flag
-//! treats the request as an empty batch and reports success. Where that would mislead, a build that
-//! supports the flag echoes it in the reply.
+//! On the wire each is a [`Forward`], distinguished by its flags, as release 0.1.0 sends and reads
+//! them. That release also expects the public request flags to be echoed in the reply. This list is
+//! closed: a new request gets its own [kind](super::kinds).
 
 use bytes::Bytes;
 
@@ -20,75 +20,60 @@ const FORGET: u32 = 8;
 const NEXT_PIECE: u32 = 16;
 const IN_STEP: u32 = 32;
 const KEEP_PIECE: u32 = 64;
-/// Reads do not update access metadata. Older builds ignore this flag.
+/// Reads do not update access metadata.
 const NO_TOUCH: u32 = 128;
-/// The flag of [`PeerRequest::Remove`]. A node that supports it echoes it in the reply, whose
-/// payload is the reason for any failure.
+/// The flag of [`PeerRequest::Remove`]. The reply's payload is the reason for any failure.
 pub const REMOVE: u32 = 256;
-/// Combined with `IN_STEP`, asks the receiver to confirm its leadership before replying. Older
-/// builds ignore this flag.
+/// Combined with `IN_STEP`, asks the receiver to confirm its leadership before replying.
 const PROVEN: u32 = 512;
-/// Asks for the keys that the batch's scripts read. Older builds ignore this flag.
+/// Asks for the keys that the batch's scripts read.
 const REPORT_READS: u32 = 1 << 10;
-/// A follower reports its progress, in `session`, because it lags in applying.
-const APPLY_LAG: u32 = 1 << 15;
-/// [`PeerRequest::Report`]. Echoed if supported.
+/// [`PeerRequest::Report`].
 pub const REPORT: u32 = 1 << 16;
-/// [`PeerRequest::ReadIndex`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::ReadIndex`].
 pub const READ_INDEX: u32 = 1 << 17;
-/// [`PeerRequest::KeyAccesses`]. Sent only to nodes that support it.
+/// [`PeerRequest::KeyAccesses`].
 const USES: u32 = 1 << 18;
 /// The flag of [`PeerRequest::Users`].
 const USERS: u32 = 1 << 19;
 
-/// [`PeerRequest::Wait`] and [`PeerRequest::WaitKeepAlive`]. Echoed if supported. Older builds execute the operation
-/// normally and keep no wait queue.
-pub const WAIT: u32 = 1 << 20;
-/// [`PeerRequest::Leave`]. Echoed if supported.
-pub const LEAVE: u32 = 1 << 21;
-
-/// [`PeerRequest::NodeStatus`]. Echoed if supported.
+/// [`PeerRequest::NodeStatus`].
 pub const STANDING: u32 = 1 << 22;
-/// [`PeerRequest::Admin`]. Echoed if supported.
+/// [`PeerRequest::Admin`].
 pub const ORDER: u32 = 1 << 23;
 
-/// [`PeerRequest::Backup`]. Echoed if supported.
+/// [`PeerRequest::Backup`].
 pub const BACKUP: u32 = 1 << 24;
-/// The backup step that denotes [`PeerRequest::ContinuousBackup`]. Older builds refuse it.
+/// The backup step that denotes [`PeerRequest::ContinuousBackup`].
 const CONTINUOUS_BACKUP: u64 = 6;
-/// The backup step that denotes [`PeerRequest::Erasure`].
-const ERASURE: u64 = 7;
 
-/// [`PeerRequest::Feed`]. Echoed if supported.
+/// [`PeerRequest::Feed`].
 pub const FEED: u32 = 1 << 25;
 
-/// [`PeerRequest::MultiBatch`]. Echoed if supported.
+/// [`PeerRequest::MultiBatch`].
 pub const SEVERAL: u32 = 1 << 26;
 
-/// [`PeerRequest::Enqueue`] and [`PeerRequest::Withdraw`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::Enqueue`] and [`PeerRequest::Withdraw`].
 pub const ENQUEUE: u32 = 1 << 27;
-/// [`PeerRequest::Deliveries`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::Deliveries`].
 pub const DELIVERIES: u32 = 1 << 28;
 
-/// [`PeerRequest::Artifacts`]. Echoed if supported.
+/// [`PeerRequest::Artifacts`].
 pub const ARTIFACTS: u32 = 1 << 29;
 
-/// [`PeerRequest::Stuck`]. Echoed if supported.
+/// [`PeerRequest::Stuck`].
 pub const STUCK: u32 = 1 << 30;
 
-/// [`PeerRequest::Recency`]. Echoed if supported.
+/// [`PeerRequest::Recency`].
 pub const RECENCY: u32 = 1 << 31;
 
 /// Reply flag: the transaction was aborted without being proposed.
 pub const WATCH_ABORTED: u32 = 1;
 /// Reply flag: the payload is the first chunk, preceded by the ticket for fetching the next.
 pub const MORE: u32 = 2;
-/// Reply flag: some commands were not executed, because another shard owns their keys.
-pub const ELSEWHERE: u32 = 4;
-/// With `ELSEWHERE`: the payload starts with the count of those commands (u32) and their zero-based
-/// indexes (u32 each). Only for nodes whose Hello has
-/// [`FEATURE_DELIVERIES`](super::envelope::FEATURE_DELIVERIES).
-pub const NUMBERED: u32 = 8;
+/// Reply flag: some commands were not executed, because another shard owns their keys. The
+/// payload starts with their count (u32) and their zero-based indexes (u32 each).
+pub const ELSEWHERE: u32 = 4 | 8;
 /// Reply flag: the batch was rejected before it was logged, so the outcome of an earlier attempt is
 /// still unknown.
 pub const UNLOGGED: u32 = 16;
@@ -163,11 +148,6 @@ pub enum PeerRequest {
     /// Record accesses to keys that a follower has read. The format is in
     /// `node/engine/src/observe/recency/table.rs`.
     KeyAccesses(Bytes),
-    /// Asks for fewer writes, because this follower lags in applying them.
-    ApplyLag {
-        /// The size of the entries that it has applied since its last report.
-        applied_bytes: u64,
-    },
     /// Reply once the node enforces the current ACL users. Served by any node.
     Users {
         /// The users' change counter.
@@ -215,8 +195,7 @@ pub enum PeerRequest {
     Report,
     /// Return the node's capacity and usage, and the shards that it leads.
     NodeStatus,
-    /// Record the sender's memory usage and grants. Served by any node. Older builds read this as
-    /// [`PeerRequest::NodeStatus`].
+    /// Record the sender's memory usage and grants. Served by any node.
     MemoryReport(Bytes),
     /// Run an operator's resharding or placement command, given as text. The reply has `count` 1
     /// and the reason if it was rejected, and otherwise the result.
@@ -247,8 +226,6 @@ pub enum PeerRequest {
     /// Take part in a continuous backup. Served by any node. The format is in
     /// `node/cluster/src/membership/shards/continuous_backup/messages.rs`.
     ContinuousBackup(Bytes),
-    /// Take part in an erasure. Served by any node. The format is in `node/server/src/erasure`.
-    Erasure(Bytes),
     /// Long-poll the change feed: the reply is a [`FeedPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position
     /// instead of the requested one. A follower records the subscription, in case it becomes
@@ -282,21 +259,6 @@ pub enum PeerRequest {
         /// The last wait queue id that the requester saw. A change is reported immediately.
         queue: WaitQueueId,
     },
-    /// The legacy form of [`PeerRequest::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
-    /// client was enqueued; its node then learns the result from the log.
-    Wait(ForwardedCommands),
-    /// Keepalive for the requester's blocked clients. The reply's `count` identifies the leader's
-    /// list of those clients. If it changes, the leader has dropped them since the last keepalive.
-    WaitKeepAlive {
-        /// The id of any of these waits.
-        session: u64,
-    },
-    /// Cancel a wait begun with [`PeerRequest::Wait`]. The reply's payload is a log index at or
-    /// after every entry committed for that client.
-    Leave {
-        /// The wait id, which was sent as the session when the wait began.
-        session: u64,
-    },
 }
 
 /// Encodes an optional log index as a payload, empty for `None`.
@@ -319,7 +281,7 @@ pub fn encode_replicated_count(upto: LogIndex, voters: &[NodeId]) -> Bytes {
 }
 
 /// Decodes the voters from the output of [`encode_replicated_count`]. They are present only if the sender
-/// confirmed its leadership, and released builds never send them.
+/// confirmed its leadership.
 #[must_use]
 pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
     let voters = payload.as_chunks().0.get(1..).filter(|voters| !voters.is_empty())?;
@@ -359,9 +321,6 @@ impl From<PeerRequest> for Forward {
                 count: 0,
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
-            PeerRequest::ApplyLag { applied_bytes } => {
-                Forward { count: 0, ..note(applied_bytes, APPLY_LAG, Bytes::new()) }
-            }
             PeerRequest::KeyAccesses(uses) => Forward { count: 0, ..note(0, USES, uses) },
             PeerRequest::Users { changes } => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
@@ -393,14 +352,6 @@ impl From<PeerRequest> for Forward {
                 let payload = [received.encode(), queue.encode()].concat();
                 Forward { count: 0, ..note(wait, DELIVERIES, payload.into()) }
             }
-            PeerRequest::Wait(commands) => {
-                let forward = Forward::from(PeerRequest::Commands(commands));
-                Forward { flags: forward.flags | WAIT, ..forward }
-            }
-            PeerRequest::WaitKeepAlive { session } => {
-                Forward { count: 0, ..note(session, WAIT, Bytes::new()) }
-            }
-            PeerRequest::Leave { session } => note(session, LEAVE, Bytes::new()),
             PeerRequest::NodeStatus => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
@@ -423,7 +374,6 @@ impl From<PeerRequest> for Forward {
             PeerRequest::ContinuousBackup(request) => {
                 Forward { count: 0, ..note(CONTINUOUS_BACKUP, BACKUP, request) }
             }
-            PeerRequest::Erasure(request) => Forward { count: 0, ..note(ERASURE, BACKUP, request) },
             PeerRequest::Report => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, REPORT, Bytes::new()) }
             }
@@ -463,7 +413,6 @@ impl From<Forward> for PeerRequest {
                 )
             }
             () if has(READ_INDEX) => PeerRequest::ReadIndex(read_index::decode_shards(&payload)),
-            () if has(APPLY_LAG) => PeerRequest::ApplyLag { applied_bytes: session },
             () if has(USES) => PeerRequest::KeyAccesses(payload),
             () if has(USERS) => PeerRequest::Users { changes: session },
             () if has(REPORT) => PeerRequest::Report,
@@ -483,7 +432,6 @@ impl From<Forward> for PeerRequest {
             () if has(BACKUP) && session == CONTINUOUS_BACKUP => {
                 PeerRequest::ContinuousBackup(payload)
             }
-            () if has(BACKUP) && session == ERASURE => PeerRequest::Erasure(payload),
             () if has(BACKUP) => PeerRequest::Backup {
                 id: payload.first_chunk().copied().unwrap_or_default(),
                 step: BackupStep::of(session),
@@ -503,16 +451,6 @@ impl From<Forward> for PeerRequest {
                 PeerRequest::Watch { session, keys: payload, is_first: has(FORGET) }
             }
             () if has(FORGET) => PeerRequest::Unwatch { session },
-            () if has(LEAVE) => PeerRequest::Leave { session },
-            () if has(WAIT) && count == 0 => PeerRequest::WaitKeepAlive { session },
-            () if has(WAIT) => {
-                let flags = flags & !WAIT;
-                let forward = Forward { kind, session, sequence: 0, resp, flags, count, payload };
-                match PeerRequest::from(forward) {
-                    PeerRequest::Commands(commands) => PeerRequest::Wait(commands),
-                    other => other,
-                }
-            }
             () => PeerRequest::Commands(ForwardedCommands {
                 kind,
                 session,
@@ -534,14 +472,14 @@ mod tests {
     use crate::ids::Term;
 
     #[test]
-    fn voters_follow_the_index_that_released_builds_read() {
+    fn voters_follow_the_index() {
         let (upto, voters) = (LogIndex(5), vec![NodeId(7), NodeId(u64::MAX)]);
         let payload = encode_replicated_count(upto, &voters);
         assert_eq!((index_of(&payload), decode_voters(&payload)), (Some(upto), Some(voters)));
         assert_eq!(decode_voters(&index_bytes(Some(upto))), None);
     }
 
-    /// Pins the flag values, which earlier builds depend on.
+    /// Pins the flag values, which release 0.1.0 depends on.
     #[test]
     fn request_flags_are_stable() {
         let commands = ForwardedCommands {
@@ -596,12 +534,9 @@ mod tests {
             (PeerRequest::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
             (PeerRequest::Feed { classes: 3, upto: None }, 1 << 25, 3),
             (PeerRequest::MultiBatch(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
-            (PeerRequest::Enqueue(waiting.clone(), received), 1 << 27, 7),
+            (PeerRequest::Enqueue(waiting, received), 1 << 27, 7),
             (PeerRequest::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),
             (PeerRequest::Deliveries { wait: 9, received, queue }, 1 << 28, 9),
-            (PeerRequest::Wait(waiting), 1 << 20, 7),
-            (PeerRequest::WaitKeepAlive { session }, 1 << 20, 9),
-            (PeerRequest::Leave { session }, 1 << 21, 9),
         ];
         for (ask, flags, session) in rows {
             let forward = Forward::from(ask.clone());

@@ -6,7 +6,9 @@
 
 use bytes::Bytes;
 
-use super::envelope::Kind;
+use super::envelope::{FEATURES, VERSION};
+pub use super::kinds::{Reply, Request};
+use super::release::Release;
 use crate::checksum::ChecksummedBytes;
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
@@ -71,26 +73,44 @@ pub struct Hello {
     /// The minimum and maximum supported protocol versions.
     pub versions: (u16, u16),
     /// The supported feature bits.
-    pub features: u64,
+    pub features: u16,
+    /// The sender's release. Release 0.1.0 reads this field and the next as unknown feature bits,
+    /// and sends zeros.
+    pub release: Release,
+    /// The oldest release that the sender works with.
+    pub oldest_peer: Release,
     /// The boot id of the sender's machine, or zeros.
     pub boot_id: [u8; 16],
     /// The connection class, defined by the transport; 0 in the reply.
     pub class: u8,
     /// The sender's advertised peer address, HOST:PORT; may be empty. Followed by a space and its
-    /// client address for peers that support
-    /// [`FEATURE_CLIENT_ADDRESS`](super::envelope::FEATURE_CLIENT_ADDRESS).
+    /// client address, if it advertises one.
     pub address: String,
 }
 
 impl Hello {
+    /// Returns this build's Hello, without a boot id, class or address.
+    #[must_use]
+    pub fn of_this_build(node: NodeId, cluster: ClusterId) -> Hello {
+        Hello {
+            node,
+            cluster,
+            versions: (VERSION, VERSION),
+            features: FEATURES,
+            release: Release::CURRENT,
+            oldest_peer: Release::OLDEST_PEER,
+            boot_id: [0; 16],
+            class: 0,
+            address: String::new(),
+        }
+    }
+
     /// Whether the sender supports a [feature](super::envelope::FEATURES).
     #[must_use]
-    pub fn has_feature(&self, feature: u64) -> bool {
+    pub fn has_feature(&self, feature: u16) -> bool {
         self.features & feature != 0
     }
-}
 
-impl Hello {
     /// Returns the sender's peer address, which may be empty.
     pub fn peer_address(&self) -> &str {
         self.address.split_once(' ').map_or(&self.address, |(peers, _)| peers)
@@ -440,7 +460,7 @@ pub struct MessagesAck {
 /// The reason why a node rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusedCode {
-    /// An unsupported protocol version or feature.
+    /// An unsupported release, protocol version or feature.
     Version,
     /// The sender belongs to another cluster.
     Cluster,
@@ -455,8 +475,7 @@ pub enum RefusedCode {
     Unavailable,
     /// Processing the request failed.
     Failed,
-    /// The sender was removed from the cluster. Older builds cannot decode this code, so it must
-    /// not be sent while they are supported.
+    /// The sender was removed from the cluster.
     Removed,
 }
 
@@ -467,64 +486,4 @@ pub struct Refused {
     pub code: RefusedCode,
     /// The human-readable reason.
     pub text: String,
-}
-
-macro_rules! messages {
-    ($(#[$doc:meta])* $name:ident { $($variant:ident($body:ty),)+ }) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)] // Variants are documented at their kind and their body type.
-        pub enum $name { $($variant($body),)+ }
-
-        impl $name {
-            /// Returns the message type for the envelope.
-            #[must_use]
-            pub fn kind(&self) -> Kind {
-                match self { $(Self::$variant(_) => Kind::$variant,)+ }
-            }
-        }
-    };
-}
-
-messages! {
-    /// A request from one node to another.
-    Request {
-        Hello(Hello),
-        Introduce(Introduce),
-        Found(BootstrapRequest),
-        Join(Join),
-        Heartbeat(Heartbeat),
-        Append(AppendEntries),
-        Vote(VoteRequest),
-        PreVote(VoteRequest),
-        TransferLeader(TransferLeader),
-        SnapshotBegin(SnapshotBegin),
-        SnapshotChunk(SnapshotChunk),
-        SnapshotEnd(SnapshotEnd),
-        Forward(Forward),
-        ReadIndex(ReadIndexRequest),
-        Messages(Messages),
-    }
-}
-
-messages! {
-    /// A reply of the same kind as its request, or [`Refused`].
-    Reply {
-        Hello(Hello),
-        Introduce(Introduce),
-        Found(BootstrapReply),
-        Join(Joined),
-        Heartbeat(HeartbeatReply),
-        Append(AppendReply),
-        Vote(VoteReply),
-        PreVote(VoteReply),
-        TransferLeader(TransferReply),
-        SnapshotBegin(SnapshotProgress),
-        SnapshotChunk(SnapshotProgress),
-        SnapshotEnd(SnapshotProgress),
-        Forward(Forwarded),
-        ReadIndex(ReadIndex),
-        Messages(MessagesAck),
-        Refused(Refused),
-    }
 }

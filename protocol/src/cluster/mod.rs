@@ -13,10 +13,12 @@ pub mod deliveries;
 pub mod envelope;
 pub mod feed;
 pub mod forward;
+pub mod kinds;
 pub mod message;
 pub mod multi_batch;
 pub mod pubsub;
 pub mod read_index;
+pub mod release;
 pub mod wire;
 
 pub use envelope::{Envelope, EnvelopeError, Kind};

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, Envelope, EnvelopeError, HEAD_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX};
 use super::message::*;
+use super::release::Release;
 use crate::checksum::{ChecksummedBytes, PRECOMPUTE_BYTES_MIN};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
@@ -165,7 +166,7 @@ pub fn decode_reply(
     Reply::take_body(envelope, &body)
 }
 
-fn unexpected(envelope: &Envelope) -> WireError {
+pub(super) fn unexpected(envelope: &Envelope) -> WireError {
     WireError::Unexpected { kind: envelope.kind, is_reply: envelope.is_reply }
 }
 
@@ -174,7 +175,7 @@ fn crc_of(head: &[u8], payload: &[ChecksummedBytes]) -> u32 {
 }
 
 /// A message being encoded: space for the envelope, followed by the head.
-struct Out {
+pub(super) struct Out {
     envelope: Envelope,
     bytes: Head,
     payload: Vec<ChecksummedBytes>,
@@ -210,7 +211,7 @@ impl Out {
         Out { envelope, bytes: Head(bytes), payload: Vec::new() }
     }
 
-    fn put<T: Field>(&mut self, body: &T) -> Result<(), WireError> {
+    pub(super) fn put<T: Field>(&mut self, body: &T) -> Result<(), WireError> {
         let kind = self.envelope.kind;
         let mut encoder = EncoderImpl::new(&mut self.bytes, CODEC);
         body.put(&mut encoder).map_err(|e| WireError::Head { kind, why: format!("{e:?}") })?;
@@ -257,7 +258,7 @@ fn join_small(head: Vec<u8>, payload: Vec<ChecksummedBytes>) -> Vec<Bytes> {
 }
 
 /// Decodes a message body, verifying its length and checksum.
-fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
+pub(super) fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
     if bytes.len() != envelope.body_len() {
         let why = format!("{} bytes follow, {} were announced", bytes.len(), envelope.body_len());
         return Err(WireError::Head { kind: envelope.kind, why });
@@ -290,7 +291,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
 }
 
 /// A field of a message head. The decoder's context is the unconsumed payload.
-trait Field: Sized {
+pub(super) trait Field: Sized {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError>;
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError>;
     /// Collects the payload buffers, in the order in which [`Field::take`] consumes them.
@@ -380,8 +381,8 @@ macro_rules! choice {
     };
 }
 
-primitives! { bool u8 u16 u32 u64 [u8; 16] }
-newtypes! { NodeId(u64) ShardId(u32) LogIndex(u64) Term(u64) ClusterId([u8; 16]) SnapshotId([u8; 16]) }
+primitives! { () bool u8 u16 u32 u64 [u8; 16] }
+newtypes! { NodeId(u64) ShardId(u32) LogIndex(u64) Term(u64) ClusterId([u8; 16]) SnapshotId([u8; 16]) Release([u8; 3]) }
 
 impl<T: Field> Field for Option<T> {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
@@ -507,7 +508,7 @@ record! {
     LogId { term, index }
     Entry { id, kind, payload }
     Member { node, address }
-    Hello { node, cluster, versions, features, boot_id, class, address }
+    Hello { node, cluster, versions, features, release, oldest_peer, boot_id, class, address }
     Introduce { member, expect, shards, cluster, met }
     BootstrapRequest { cluster, shards, members }
     BootstrapReply { cluster }
@@ -553,60 +554,6 @@ choice! {
         7 => Removed,
     }
 }
-
-macro_rules! bodies {
-    ($ty:ident { $($variant:ident),+ $(,)? }) => {
-        impl $ty {
-            fn put_body(&self, out: &mut Out) -> Result<(), WireError> {
-                match self { $(Self::$variant(body) => out.put(body),)+ }
-            }
-
-            #[allow(unreachable_patterns)] // Replies have every kind, requests all but one.
-            fn take_body(envelope: &Envelope, bytes: &Bytes) -> Result<Self, WireError> {
-                match envelope.kind {
-                    $(Kind::$variant => take(envelope, bytes).map(Self::$variant),)+
-                    _ => Err(unexpected(envelope)),
-                }
-            }
-        }
-    };
-}
-
-bodies!(Request {
-    Hello,
-    Introduce,
-    Found,
-    Join,
-    Heartbeat,
-    Append,
-    Vote,
-    PreVote,
-    TransferLeader,
-    SnapshotBegin,
-    SnapshotChunk,
-    SnapshotEnd,
-    Forward,
-    ReadIndex,
-    Messages,
-});
-bodies!(Reply {
-    Hello,
-    Introduce,
-    Found,
-    Join,
-    Heartbeat,
-    Append,
-    Vote,
-    PreVote,
-    TransferLeader,
-    SnapshotBegin,
-    SnapshotChunk,
-    SnapshotEnd,
-    Forward,
-    ReadIndex,
-    Messages,
-    Refused,
-});
 
 #[cfg(test)]
 mod tests;

@@ -84,11 +84,6 @@ pub fn with_numbers(
     Ok(words)
 }
 
-/// Returns whether a command references a database number that older builds do not support.
-pub(super) fn references_extended_db(command: CommandId, argv: Argv<'_>) -> bool {
-    numeric_args(command, argv).any(|(_, db)| database::is_extended(db))
-}
-
 /// Rewrites the arguments for a user with this home. Returns `None` if they need no change.
 #[must_use]
 pub fn rewrite_for_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Vec<u8>>> {

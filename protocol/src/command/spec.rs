@@ -5,9 +5,7 @@ pub use super::execution_properties::{
 };
 use super::id::CommandId;
 use super::secrets::Secret;
-use crate::compat::Rule;
-use crate::database;
-use crate::resp::Argv;
+use crate::compat::ENGINE_VERSION_OLDEST;
 
 macro_rules! bits {
     ($(#[$doc:meta])* $name:ident($int:ty) { $($(#[$bit_doc:meta])* $bit:ident = $text:literal,)* }) => {
@@ -439,13 +437,6 @@ impl Group {
     }
 }
 
-/// A form of a command that older engine versions do not support.
-#[derive(Clone, Copy, Debug)]
-struct NewerForm {
-    version: u16,
-    is_newer: fn(Argv<'_>) -> bool,
-}
-
 /// A command's COMMAND DOCS entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
@@ -680,15 +671,9 @@ pub struct Spec {
     pub shards: Shards,
     /// When the server executes the command, relative to earlier commands and to MULTI.
     pub timing: Timing,
-    /// The engine version that introduced it. A cluster accepts a write only once every member
-    /// supports that version.
+    /// The engine version that it needs. A cluster accepts it only once every member supports that
+    /// version.
     pub engine_version: u16,
-    /// A later engine version that extends the command's behaviour, or 0. The command is logged
-    /// with that version if every member supports it, and otherwise with
-    /// [`engine_version`](Spec::engine_version).
-    pub extended_in_version: u16,
-    /// Forms that need a newer engine, if any.
-    newer_forms: [Option<NewerForm>; 2],
     /// Whether this is an internal operation that a node sends on behalf of a client.
     is_for_client: bool,
     /// How a command whose keys depend on each other runs across shards, if it can.
@@ -812,9 +797,7 @@ impl Spec {
             member: 0,
             member_step: 0,
             elements: Elements::Unknown,
-            engine_version: 1,
-            extended_in_version: 0,
-            newer_forms: [None; 2],
+            engine_version: ENGINE_VERSION_OLDEST,
             is_for_client: false,
             data_flow: None,
             for_tenants: None,
@@ -898,43 +881,6 @@ impl Spec {
             Some(is_allowed) => is_allowed,
             None => !self.flags.contains(Flags::ADMIN),
         }
-    }
-
-    /// Sets the engine version that extends the command's behaviour.
-    pub const fn extended_in_version(mut self, version: u16) -> Self {
-        self.extended_in_version = version;
-        self
-    }
-
-    /// Requires engine `version` for the forms that `is_newer` detects, such as a new option. Older
-    /// builds would reject them, and their replicas would diverge.
-    #[must_use]
-    pub const fn newer_form(mut self, version: u16, is_newer: fn(Argv<'_>) -> bool) -> Self {
-        assert!(self.newer_forms[1].is_none(), "a row has two newer forms at most");
-        let next = self.newer_forms[0].is_some() as usize;
-        self.newer_forms[next] = Some(NewerForm { version, is_newer });
-        self
-    }
-
-    /// Returns the minimum engine version for a request.
-    #[must_use]
-    #[inline]
-    pub fn engine_version_of(&self, argv: Argv<'_>) -> u16 {
-        let forms = self.newer_forms.iter().map_while(Option::as_ref);
-        let forms = forms.filter(|form| (form.is_newer)(argv));
-        forms.fold(self.engine_version, |version, form| version.max(form.version))
-    }
-
-    /// Returns the minimum engine version for a request in database `db`.
-    #[must_use]
-    #[inline]
-    pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
-        let of_database = match database::is_extended(db) {
-            false => 0,
-            true if database::is_allocated(db) => Rule::DatabaseNames.since(),
-            true => Rule::ExtendedDatabases.since(),
-        };
-        self.engine_version_of(argv).max(of_database)
     }
 
     /// Sets the arguments to redact.

@@ -1,11 +1,13 @@
-//! Compatibility with older builds: what each engine version changed.
+//! What each engine version changed.
 //!
 //! Replicas must apply an entry identically, whatever their build and whenever they replay it. Code
 //! whose behaviour changed therefore keeps both variants, and chooses by naming a [`Rule`], never
-//! by comparing versions. New commands have their version in the command table instead, and
-//! [`newer_syntax`] detects new options of older commands.
+//! by comparing versions. New commands have their version in the command table instead.
 
 pub mod newer_syntax;
+
+/// The oldest engine version under which entries are proposed. Earlier ones are only replayed.
+pub const ENGINE_VERSION_OLDEST: u16 = 5;
 
 /// A behaviour that an engine version introduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,10 +19,6 @@ pub enum Rule {
     LongKeys,
     /// RESTORE accepts the payloads of Redis 7.4, whose hash fields can have TTLs.
     RestoreFieldTtls,
-    /// Keys can be sharded.
-    Sharding,
-    /// Users, scripts and all limits are replicated, and scripts survive a rollback.
-    SharedSettings,
 
     // Version 3.
     /// A consumer group's `entries-read` is capped at the number of entries added, and is
@@ -28,8 +26,6 @@ pub enum Rule {
     EntriesReadCap,
     /// There are databases beyond the standard 16.
     ExtendedDatabases,
-    /// XADD and XTRIM accept KEEPREF, DELREF and ACKED.
-    GroupAwareTrim,
     /// Operations larger than a log record are staged, and an entry references them.
     LargeOps,
     /// Small hashes preserve their field order in tree form too.
@@ -38,14 +34,10 @@ pub enum Rule {
     RestoreJson,
     /// A rollback preserves the cluster's users instead of restoring the snapshot's.
     RollbackKeepsUsers,
-    /// There are search indexes, whose definitions a migration copies.
-    Search,
 
     // Version 4.
     /// An entry can abort an earlier operation that no replica could apply.
     AbortedOps,
-    /// Vector indexes can be approximate.
-    ApproximateVectors,
     /// JSON.MSET applies a key's values together instead of copying the document for each.
     BatchedJsonMset,
     /// A backfill batch is limited by its size and by free space.
@@ -55,8 +47,6 @@ pub enum Rule {
     /// A branch keeps its starting state as a merge base. A migrating database keeps its expired
     /// keys, because merges need them.
     BranchBases,
-    /// Shards report which units they counted, so that a migrating key is counted once.
-    Census,
     /// Databases and branches can have names, and shards allocate family numbers.
     DatabaseNames,
     /// Operations can carry request IDs. Their dedup records do not count towards the memory limit.
@@ -103,10 +93,6 @@ pub enum Rule {
     /// Small sets and sorted sets of integers are stored as tables, streams store repeated field
     /// names once, and short lists use small blocks.
     CompactEncodings,
-    /// Transactions and multi-key commands are atomic across shards.
-    CrossShardTransactions,
-    /// Shards can merge, split unevenly and be discarded, and their number can follow the data.
-    ElasticShards,
     /// Names of databases and branches can contain Unicode text and most punctuation.
     ExtendedNames,
     /// The steps of a cluster operation require a fencing token.
@@ -120,8 +106,6 @@ pub enum Rule {
     TenantDatabases,
     /// Deleting a tenant requires its family number to match.
     TenantDeleteByNumber,
-    /// Users have IDs, which scope their dedup records.
-    UserIds,
     /// Large values migrate as patches, and do not expire on the target until it owns them.
     ValuePatches,
 
@@ -147,26 +131,18 @@ impl Rule {
     #[inline(always)]
     pub const fn since(self) -> u16 {
         match self {
-            Rule::FullLimit
-            | Rule::LongKeys
-            | Rule::RestoreFieldTtls
-            | Rule::Sharding
-            | Rule::SharedSettings => 2,
+            Rule::FullLimit | Rule::LongKeys | Rule::RestoreFieldTtls => 2,
             Rule::EntriesReadCap
             | Rule::ExtendedDatabases
-            | Rule::GroupAwareTrim
             | Rule::LargeOps
             | Rule::OrderedFields
             | Rule::RestoreJson
-            | Rule::RollbackKeepsUsers
-            | Rule::Search => 3,
+            | Rule::RollbackKeepsUsers => 3,
             Rule::AbortedOps
-            | Rule::ApproximateVectors
             | Rule::BatchedJsonMset
             | Rule::BoundedBackfill
             | Rule::BoundedIndexing
             | Rule::BranchBases
-            | Rule::Census
             | Rule::DatabaseNames
             | Rule::Deduplication
             | Rule::DeliveryFromAnyKey
@@ -187,15 +163,12 @@ impl Rule {
             | Rule::WriteAdmission => 4,
             Rule::AttributeColumns
             | Rule::CompactEncodings
-            | Rule::CrossShardTransactions
-            | Rule::ElasticShards
             | Rule::ExtendedNames
             | Rule::Fencing
             | Rule::SegmentConsolidation
             | Rule::SharedLimit
             | Rule::TenantDatabases
             | Rule::TenantDeleteByNumber
-            | Rule::UserIds
             | Rule::ValuePatches => 5,
             Rule::EntriesReadAfterGap | Rule::FullStreamState => 6,
             Rule::MergeUnits

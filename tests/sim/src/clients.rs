@@ -258,8 +258,7 @@ pub(crate) async fn call(
         _ => batch.push_write(spec, db, argv, false),
     };
     let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
-    // A new cluster refuses staging until it knows every member's version.
-    if is_staged && member.group.read().store().upgraded_version().is_some() {
+    if is_staged {
         world.count("writes staged");
         return stage(world, member, session, fill).await;
     }

@@ -1,6 +1,8 @@
 //! Mixed-version clusters. These tests run only through `tests/rigs/versions/run`, which makes the
 //! other builds: a release, or this build with a constant or two changed.
 
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_protocol::cluster::envelope::FEATURES;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
-use cairn_tests::node::binary;
+use cairn_tests::node::{binary, is_healthy};
 use cairn_tests::process::eventually;
 use cairn_tests::queue_workload::Queues;
 use cairn_tests::rng::seeds;
@@ -40,22 +42,26 @@ impl Build {
         Build::of(binary())
     }
 
+    /// Returns the previous release, fb6c0cc3.
     fn released() -> Build {
-        let program = std::env::var_os("CAIRN_RELEASED").expect("tests/rigs/versions/run sets it");
-        Build::of(Path::new(&program))
+        Build::named_by("CAIRN_RELEASED")
     }
 
-    fn engine_version(&self) -> u16 {
-        let version = self.says.iter().find_map(|line| line.strip_prefix("engine ")?.parse().ok());
-        version.expect("--version names the engine")
+    /// Returns 7dc2bc77, which is too old for a rolling upgrade.
+    fn too_old() -> Build {
+        Build::named_by("CAIRN_TOO_OLD")
+    }
+
+    fn named_by(variable: &str) -> Build {
+        let program = std::env::var_os(variable);
+        let program = program.unwrap_or_else(|| panic!("tests/rigs/versions/run sets {variable}"));
+        Build::of(Path::new(&program))
     }
 
     /// Returns the build that `variable` names. Its version lines must differ from ours exactly
     /// where they start with one of `differs_in`.
     fn other(variable: &str, differs_in: &[&str]) -> Build {
-        let program = std::env::var_os(variable);
-        let program = program.unwrap_or_else(|| panic!("tests/rigs/versions/run sets {variable}"));
-        let (ours, other) = (Build::ours(), Build::of(Path::new(&program)));
+        let (ours, other) = (Build::ours(), Build::named_by(variable));
         assert_eq!(ours.says.len(), other.says.len());
         for (ours, theirs) in ours.says.iter().zip(&other.says) {
             let wanted = differs_in.iter().any(|line| theirs.starts_with(line));
@@ -261,8 +267,6 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     let features = format!("{:#x}", FEATURES | (FEATURES + 1));
     let is_other = |peer: &String| peer.contains(&format!("wire_features={features}"));
     assert!(peers.iter().any(is_other), "{peers:?}");
-    let log = roll.cluster.node(2).log();
-    assert!(log.contains(&format!("with features {features}, this node version")), "{log}");
     roll.replace(2, &other);
     for at in 0..3 {
         roll.replace(at, &ours);
@@ -381,232 +385,59 @@ fn a_newer_format_is_refused_with_both_formats_named() {
     roll.assert_answered(2);
 }
 
-/// Writes through node `at` until a write is rejected. Returns the data size as a percentage of the
-/// limit.
-fn fill_up(cluster: &Cluster, at: usize) -> u64 {
-    let mut conn = open(cluster.node(at).address(), Duration::from_secs(15)).expect("a connection");
-    let value = "v".repeat(1000);
-    let there = conn.call(&["DBSIZE"]).expect("answered").text();
-    let mut is_refused = |part: u64| {
-        (0..500).for_each(|n| conn.queue(&["SET", &format!("{there}:{part}:{n}"), &value]));
-        conn.flush().expect("the node takes a pipeline");
-        let replies = (0..500).map(|_| conn.receive().expect("answered"));
-        replies.filter(|reply| reply.text().starts_with("OOM")).count() > 0
-    };
-    assert!((0..1000).any(&mut is_refused), "it is never full");
-    let number = |field| cluster.node(at).info(field).parse::<u64>().expect("a number");
-    number("used_memory") * 100 / number("maxmemory")
-}
-
-/// The first release leaves less of the memory limit for data than this build does. All members
-/// must admit the same writes, so the usable limit rises only after the last member is upgraded.
-/// The released build then refuses to start.
-#[test]
-#[ignore = "tests/rigs/versions/run runs it"]
-fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
-    let released = Build::released().program;
-    let (released, ours) = (released.as_path(), binary());
-    let scratch = Scratch::new(Medium::Memory);
-    let mut plan = plan(&scratch);
-    plan.set("memory", "64mb");
-    (0..3).for_each(|at| plan.program_for(at, released));
-    let mut cluster = plan.started();
-    for at in 0..3 {
-        let percent = fill_up(&cluster, at);
-        println!("{at} of 3 members upgraded: {percent} % of the limit are filled");
-        assert!(percent < 80);
-        cluster.stop(at);
-        cluster.program_for(at, ours);
-        cluster.up(at);
-        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
-    }
-    // The leader raises the limit shortly after the last upgrade, and a small write may fit even
-    // before that.
-    let takes_more = || fill_up(&cluster, 0) >= 90;
-    assert!(eventually(TIMEOUT, takes_more), "the old part is kept back still");
-    // The new limit also holds after a snapshot transfer or a restart.
-    cluster.kill9(1);
-    cluster.wipe(1);
-    cluster.up(1);
-    assert!(catches_up(&cluster, 1), "{}", cluster.node(1).log());
-    cluster.stop(2);
-    cluster.program_for(2, released);
-    let refusal = cluster.options(2).try_start().expect_err("it would refuse what the others take");
-    assert!(refusal.text.contains("start a newer cairn"), "{}", refusal.text);
-    cluster.program_for(2, ours);
-    cluster.up(2);
-    assert!(catches_up(&cluster, 2), "{}", cluster.node(2).log());
-    assert!(fill_up(&cluster, 1) >= 90);
-    cluster.assert_equal();
-}
-
-/// Starts three members that run the released build.
-fn of_released(scratch: &Scratch) -> Cluster {
-    let released = Build::released().program;
+/// Starts three members that run `build`.
+fn running(build: &Build, scratch: &Scratch) -> Cluster {
     let mut plan = plan(scratch);
-    (0..3).for_each(|at| plan.program_for(at, &released));
+    (0..3).for_each(|at| plan.program_for(at, &build.program));
     plan.started()
 }
 
-/// Upgrades one node at a time. This build must open each data directory and interoperate with the
+fn sharded(cluster: Cluster) -> Cluster {
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    await_sharded(cluster.node(0).address(), 4, TIMEOUT);
+    cluster
+}
+
+/// Upgrades one node at a time. This build must open each data directory and work with the
 /// remaining old nodes.
-// Promise: operations/upgrading.md#mixed-version-clusters
-#[test]
-#[ignore = "tests/rigs/versions/run runs it"]
-fn no_write_is_lost_while_the_released_build_is_replaced() {
-    let (scratch, ours) = (Scratch::new(Medium::Memory), Build::ours());
-    let mut roll = RollingUpgrade::of(of_released(&scratch));
+fn upgrade_under_load(cluster: Cluster) {
+    let (mut roll, ours) = (RollingUpgrade::of(cluster), Build::ours());
     fill(roll.cluster.node(0).address(), KEYS, 1);
-    (0..3).for_each(|at| roll.replace(at, &ours));
-    let switched = || (0..3).all(|at| roll.cluster.node(at).info("engine_switched") == "1");
-    assert!(eventually(TIMEOUT, switched), "{}", roll.cluster.node(0).log());
+    for at in 0..3 {
+        let address = roll.cluster.node(at).address();
+        assert!(eventually(TIMEOUT, || is_healthy(address, &["--safe-to-stop"])));
+        assert!((0..at).all(|upgraded| !has_switched(&roll.cluster, upgraded)));
+        roll.replace(at, &ours);
+    }
+    await_switch(&roll.cluster);
     let filled = call_ok(roll.cluster.node(0).address(), &["KEYS", "fill-*"]);
     assert_eq!(filled.items().len() as u64, KEYS);
     roll.assert_kept();
 }
 
-/// An entry that the released build cannot execute would stop it or make it diverge, so such writes
-/// are refused until all members are upgraded.
-#[test]
-#[ignore = "tests/rigs/versions/run runs it"]
-fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
-    let (scratch, ours) = (Scratch::new(Medium::Memory), binary());
-    let mut cluster = of_released(&scratch);
-    cluster.leader();
-    let long = "n".repeat(20_000);
-    let of_engine_2: [&[&str]; 8] = [
-        &["SET", &long, "x"],
-        &["SADD", "set", &long],
-        &["HSET", "hash", &long, "x"],
-        &["ZADD", "zset", "1", &long],
-        &["EVAL", "return redis.call('SET', KEYS[1], 'x')", "1", &long],
-        &["HSETEX", "fields", "EX", "1000", "FIELDS", "1", "field", "x"],
-        &["XADD", "stream", "*", "field", "x"],
-        &["CONFIG", "SET", "stream-node-max-entries", "10"],
-    ];
-    let of_engine_3: [&[&str]; 5] = [
-        // Older builds keep their own records in database 16.
-        &["CAIRN.IN", "16", "SET", "key", "x"],
-        &["CAIRN.IN", "16", "DBSIZE"],
-        &["CAIRN.IN", "256", "GET", "count"],
-        &["COPY", "count", "copy", "DB", "100"],
-        &["CAIRN.DB", "SNAPSHOT", "before"],
-    ];
-    let of_engine_4: [&[&str]; 8] = [
-        &["LMOVEM", "from", "to", "LEFT", "LEFT"],
-        &["BLMOVEM", "from", "to", "LEFT", "LEFT", "0.01"],
-        &["XREAD", "MAXCOUNT", "1", "BLOCK", "10", "STREAMS", "stream", "0"],
-        &["SUNIONCARD", "1", "set"],
-        &["CAIRN.IN", "ada", "SET", "key", "x"],
-        &["CAIRN.IN", "bob", "DBSIZE"],
-        &["CAIRN.DB", "BRANCH", "NAME", "run"],
-        &["ACL", "SETUSER", "ada", "home=ada"],
-    ];
-    let news = match Build::released().engine_version() {
-        1 => [&of_engine_2[..], &of_engine_3, &of_engine_4].concat(),
-        2 => [&of_engine_3[..], &of_engine_4].concat(),
-        3 => of_engine_4.to_vec(),
-        version => panic!("engine version {version} executes all of these"),
-    };
-    let ask = |cluster: &Cluster, through: usize, request: &[&str]| {
-        let address = cluster.node(through).address();
-        let mut conn = open(address, Duration::from_secs(15)).expect("a connection");
-        conn.call(request).expect("answered")
-    };
-    for at in 0..3 {
-        for (through, request) in
-            (0..3).flat_map(|node| news.iter().map(move |request| (node, request)))
-        {
-            let reply = ask(&cluster, through, request);
-            // Reads are not logged, so this build answers them, with an empty result: as a follower
-            // for its own clients, and as the leader for a released follower's.
-            let is_upgraded = || through < at || cluster.leader() < at;
-            let is_read =
-                request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD", "XREAD"].contains(word));
-            let is_empty = is_read && (reply.is_null() || reply.int() == Some(0)) && is_upgraded();
-            assert!(reply.is_error() || is_empty, "{} through {through}: {reply:?}", request[0]);
-            call_ok(cluster.node(through).address(), &["INCR", "count"]);
-        }
-        cluster.stop(at);
-        cluster.program_for(at, ours);
-        cluster.up(at);
-        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
-    }
-    for (through, request) in news.iter().enumerate() {
-        let taken = || !ask(&cluster, through % 3, request).is_error();
-        assert!(eventually(TIMEOUT, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
-    }
-    cluster.assert_equal();
+fn has_switched(cluster: &Cluster, at: usize) -> bool {
+    cluster.node(at).info("engine_switched") == "1"
 }
 
-/// A follower of the first shard may lead another shard, in which a member on the released build
-/// would halt on a new command.
+fn await_switch(cluster: &Cluster) {
+    let switched = || (0..3).all(|at| has_switched(cluster, at));
+    assert!(eventually(TIMEOUT, switched), "{}", cluster.node(0).log());
+}
+
+// Promise: operations/upgrading.md#rolling-upgrade
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn no_shard_logs_what_a_released_member_does_not_know() {
+fn no_write_is_lost_while_the_released_build_is_replaced() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = of_released(&scratch);
-    for at in 0..2 {
-        cluster.stop(at);
-        cluster.program_for(at, binary());
-        cluster.up(at);
-        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
-    }
-    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
-    await_sharded(cluster.node(0).address(), 6, TIMEOUT);
-    for at in 0..2 {
-        let mut conn = cluster.node(at).connect();
-        for key in (0..40).map(|number| format!("key:{number}")) {
-            conn.call(&["CAIRN.CREATE", &key, "1"]).expect("answered");
-            for request in [&["CAIRN.SEAL", &key][..], &["JSON.SET", &key, "$", "1"]] {
-                let reply = conn.call(request).expect("answered");
-                assert!(reply.is_error(), "{request:?} through {at}: {reply:?}");
-            }
-            call_ok(cluster.node(2).address(), &["INCR", &key]);
-        }
-    }
+    upgrade_under_load(running(&Build::released(), &scratch));
 }
 
-/// While any member runs the released build, no replica records a merge base for new branches.
-// Promise: reference/databases.md#merges
+// Promise: operations/upgrading.md#rolling-upgrade
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn merges_wait_until_the_released_build_is_gone() {
+fn no_sharded_write_is_lost_while_the_released_build_is_replaced() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = of_released(&scratch);
-    let say = |cluster: &Cluster, line: &str| {
-        let words = ["CAIRN.IN", "100", "CAIRN.DB"].into_iter().chain(line.split(' '));
-        cluster.node(0).connect().call(&words.collect::<Vec<_>>()).expect("answered")
-    };
-    let mut old = Vec::new();
-    for at in 0..3 {
-        let branch = ["CAIRN.IN", "100", "CAIRN.DB", "BRANCH"];
-        old.push(call_ok(cluster.node(0).address(), &branch).text());
-        for line in ["MERGE %", "ADOPT % IFUNCHANGED", "CHANGES k DB %", "SET SCHEDULE 60 1"] {
-            let reply = say(&cluster, &line.replace('%', &old[at]));
-            assert!(reply.is_error() && !reply.text().starts_with("NOBASE"), "{line}: {reply:?}");
-        }
-        cluster.stop(at);
-        cluster.program_for(at, binary());
-        cluster.up(at);
-        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
-    }
-    for branch in old {
-        let merge = format!("MERGE {branch}");
-        assert!(eventually(TIMEOUT, || say(&cluster, &merge).text().starts_with("NOBASE")));
-        assert_eq!(say(&cluster, &format!("ADOPT {branch}")).text(), "OK");
-    }
-    let new = say(&cluster, "BRANCH").text();
-    call_ok(cluster.node(1).address(), &["CAIRN.IN", &new, "SET", "k", "v"]);
-    assert_eq!(say(&cluster, &format!("MERGE {new}")).items()[1].int(), Some(1));
-    cluster.assert_equal();
-}
-
-fn sharded_of_released(scratch: &Scratch) -> Cluster {
-    let cluster = of_released(scratch);
-    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
-    await_sharded(cluster.node(0).address(), 4, TIMEOUT);
-    cluster
+    upgrade_under_load(sharded(running(&Build::released(), &scratch)));
 }
 
 fn upgrade(cluster: &mut Cluster, at: usize) {
@@ -619,9 +450,9 @@ fn upgrade(cluster: &mut Cluster, at: usize) {
 // Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn snapshots_work_whichever_build_coordinates() {
+fn snapshots_work_whether_or_not_the_released_build_coordinates() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = sharded_of_released(&scratch);
+    let mut cluster = sharded(running(&Build::released(), &scratch));
     let mut coordinators = std::collections::BTreeSet::new();
     for upgraded in 0..3 {
         upgrade(&mut cluster, upgraded);
@@ -643,13 +474,13 @@ fn snapshots_work_whichever_build_coordinates() {
     assert!(coordinators.iter().any(|(_, is_ours)| !is_ours));
 }
 
-/// The released build leaves a snapshot in some shards if its drop is interrupted. A rollback past
+/// 7dc2bc77 leaves a snapshot in some shards if its drop is interrupted. A rollback past
 /// that snapshot then blocks all clients permanently.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
+fn a_rollback_that_a_too_old_build_cannot_finish_is_completed() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = sharded_of_released(&scratch);
+    let mut cluster = sharded(running(&Build::too_old(), &scratch));
     let address = cluster.node(0).address();
     call_ok(address, &["CAIRN.CLUSTER", "REPLICAS", "1"]);
     let voters = || {
@@ -701,7 +532,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     call_ok(address, &["DBSIZE"]);
     let refusal = ask(&["CAIRN.SNAPSHOT", "ROLLBACK", "a"]).text();
     assert!(refusal.starts_with("LATERSNAPSHOTS"), "{refusal}: {}", layout(address));
-    assert!(ask(&["GET", "a"]).is_error(), "the released build is stuck");
+    assert!(ask(&["GET", "a"]).is_error(), "the old build is stuck");
     (0..3).for_each(|at| cluster.kill9(at));
     (0..3).for_each(|at| cluster.program_for(at, binary()));
     cluster.up_all(0..3);
@@ -717,8 +548,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = plan(&scratch).started();
     let leader = cluster.leader();
-    let switched = || cluster.node(leader).info("engine_switched") == "1";
-    assert!(eventually(TIMEOUT, switched), "{}", cluster.node(leader).log());
+    await_switch(&cluster);
     let at = (leader + 1) % 3;
     cluster.kill9(at);
     cluster.wipe(at);
@@ -732,27 +562,90 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     cluster.assert_equal();
 }
 
-/// The builds differ in how they learn which element a blocked client gets. The released build
-/// reads its local replica, whereas this build asks the leader, if the leader also runs this build.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn blocked_clients_are_served_while_the_released_build_is_replaced() {
-    let (scratch, ours) = (Scratch::new(Medium::Memory), binary());
-    let mut cluster = of_released(&scratch);
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = running(&Build::released(), &scratch);
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     call_ok(cluster.node(0).address(), &["SET", "warm", "up"]);
     let queues = Queues::start(cluster.addresses(), 2, seed);
     for at in 0..3 {
         std::thread::sleep(Duration::from_secs(1));
-        cluster.stop(at);
-        cluster.program_for(at, ours);
-        cluster.up(at);
-        assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
+        upgrade(&mut cluster, at);
     }
     std::thread::sleep(Duration::from_secs(1));
     let outcome = queues.finish().unwrap_or_else(|wrong| panic!("{wrong}"));
     println!("{outcome:?}");
     assert!(outcome.taken > 100, "{outcome:?}");
     cluster.assert_equal();
+}
+
+/// Returns a checksum of each file below `dir`, except the lock, which names the last process.
+fn files_in(dir: &Path) -> BTreeMap<PathBuf, u64> {
+    let mut files = BTreeMap::new();
+    for entry in std::fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            files.extend(files_in(&path));
+        } else if !path.ends_with("cairn.lock") {
+            let bytes = std::fs::read(&path).expect("a file");
+            files.insert(path, BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes));
+        }
+    }
+    files
+}
+
+fn members(cluster: &Cluster) -> usize {
+    let status = call_ok(cluster.node(cluster.leader()).address(), &["CAIRN.RAFT", "STATUS"]);
+    status.field("members").expect("the field").items().len()
+}
+
+fn assert_names_remedy(text: &str) {
+    let remedy = "stop all nodes, and start the new build on the same directories";
+    assert!(text.contains("older than fb6c0cc3") && text.contains(remedy), "{text}");
+}
+
+/// Tries a rolling upgrade, then a join, then the remedy, and then joins the old build.
+// Promise: operations/upgrading.md#upgrading-from-an-older-release
+#[test]
+#[ignore = "tests/rigs/versions/run runs it"]
+fn a_too_old_build_is_refused_and_nothing_changes() {
+    let (scratch, old) = (Scratch::new(Medium::Memory), Build::too_old());
+    let mut roll = RollingUpgrade::of(running(&old, &scratch));
+    fill(roll.cluster.node(0).address(), KEYS, 1);
+    let spare = Scratch::new(Medium::Memory);
+    roll.under_load(0, "a rolling upgrade is refused", |cluster| {
+        cluster.stop(0);
+        let ours = cluster.options(0).program(binary());
+        let before = files_in(ours.dir());
+        assert_names_remedy(&ours.try_start().expect_err("its peers are too old").text);
+        assert_eq!(files_in(ours.dir()), before);
+        let joining = ours.in_dir(&spare.path().join("new"));
+        assert_names_remedy(&joining.try_start().expect_err("the cluster is too old").text);
+        cluster.up(0);
+        assert!(catches_up(cluster, 0), "{}", cluster.node(0).log());
+    });
+    assert_eq!(members(&roll.cluster), 3);
+
+    let cluster = &mut roll.cluster;
+    (0..3).for_each(|at| cluster.stop(at));
+    (0..3).for_each(|at| cluster.program_for(at, binary()));
+    cluster.up_all(0..3);
+    await_switch(cluster);
+    let filled = call_ok(cluster.node(0).address(), &["KEYS", "fill-*"]);
+    assert_eq!(filled.items().len() as u64, KEYS);
+
+    cluster.stop(0);
+    // The old build logs the reason for its wait within ten seconds.
+    let joining = cluster.options(0).program(&old.program).in_dir(&spare.path().join("old"));
+    let refusal = joining.within(&["timeout", "15"]).try_start().expect_err("it is not let in");
+    assert_names_remedy(&refusal.text);
+    assert_names_remedy(&cluster.node(1).log());
+    assert!(refused(cluster, 1) > 0);
+    cluster.up(0);
+    assert!(catches_up(cluster, 0), "{}", cluster.node(0).log());
+    assert_eq!(members(cluster), 3);
+    roll.assert_kept();
 }

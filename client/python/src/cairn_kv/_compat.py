@@ -1,4 +1,4 @@
-"""Recognizes errors that have no code of their own on some servers: older Cairn, Redis or Valkey.
+"""Recognizes errors that have no code of their own on some servers: Redis or Valkey.
 
 No other module matches an error's message. redis-py strips the code `ERR`.
 """
@@ -9,8 +9,7 @@ from __future__ import annotations
 def is_stale_stamp(error: Exception) -> bool:
     """Whether the server rejected a stamp. A script may return its own TOOLATE after writing."""
     text = str(error)
-    has_subcode = text.startswith("TOOLATE ") and text.endswith(" [STALESTAMP]")
-    return has_subcode or "TOOLATE the time is over a minute" in text
+    return text.startswith("TOOLATE ") and text.endswith(" [STALESTAMP]")
 
 
 def lacks_command(error: Exception) -> bool:

@@ -52,7 +52,7 @@ class Clock:
     def __init__(self) -> None:
         self._offset_us: int | None = None
         self._ask_at_s = 0.0
-        # The server does not know the command: Redis, Valkey or an older Cairn.
+        # The server does not know the command: Redis or Valkey.
         self.is_unsupported = False
 
     @property

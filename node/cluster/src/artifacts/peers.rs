@@ -10,10 +10,10 @@ use cairn_protocol::cluster::artifacts::{
     ArtifactReply, ArtifactRequest, NeededArtifacts, TRANSFER_CHUNK_BYTES,
 };
 use cairn_protocol::cluster::forward::{ARTIFACTS, PeerRequest};
-use cairn_protocol::cluster::message::{Forwarded, RefusedCode};
+use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_transport::{Call, CallError, Class};
+use cairn_transport::{Call, Class};
 use futures_util::future::{join, join_all};
 
 use super::file_store::{FileStore, Requester};
@@ -26,8 +26,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Artifacts {
-    /// Sends a request to a peer. If the peer's build predates artifacts, a `Needs` request reports
-    /// that it needs no files, and all other requests fail.
+    /// Sends a request to a peer.
     pub(super) async fn ask(
         &self,
         to: NodeId,
@@ -40,26 +39,13 @@ impl Artifacts {
         };
         let request = Request::Forward(PeerRequest::Artifacts(encoded.encode()).into());
         let call = Call { to, class: Class::Snapshot, shard: ShardId::FIRST, request, deadline };
-        let reply = match peers.call(call).await {
-            // A leader on an older build parses the request as malformed commands.
-            Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Malformed => {
-                None
-            }
-            reply => Some(reply.map_err(|error| error.to_string())?),
-        };
-        let answer = match reply {
-            Some(Reply::Forward(Forwarded::Done { count, flags, payload }))
-                if flags & ARTIFACTS != 0 =>
-            {
+        let reply = match peers.call(call).await.map_err(|error| error.to_string())? {
+            Reply::Forward(Forwarded::Done { count, payload, .. }) => {
                 ArtifactReply::decode(count, payload)
-                    .ok_or_else(|| format!("node {to} sent an invalid reply"))?
             }
-            _ if matches!(encoded, ArtifactRequest::Needs { .. }) => {
-                ArtifactReply::Needs(NeededArtifacts::default())
-            }
-            _ => ArtifactReply::Failed("it has not been upgraded yet".to_owned()),
+            _ => None,
         };
-        Ok(answer)
+        reply.ok_or_else(|| format!("node {to} sent an invalid reply"))
     }
 
     /// Collects the artifacts needed by this node and by every peer that responds.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_host::clock;
-use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::ids::LogIndex;
 use cairn_replica::replica::{Replica, Role};
 
@@ -84,8 +83,7 @@ async fn report_for_a_while(router: &Router, age_max_ms: i64) {
         let applied_bytes = total_bytes - std::mem::replace(&mut reported_bytes, total_bytes);
         let is_behind = age_ms(replica) > age_max_ms;
         if let (Role::Follower(Some(leader)), true) = (replica.raft.role(), is_behind) {
-            // A lost report only delays the effect, and an older leader ignores it.
-            let _ = router.ask_leader(leader, PeerRequest::ApplyLag { applied_bytes }).await;
+            router.report_apply_lag(leader, applied_bytes).await;
         }
     }
 }

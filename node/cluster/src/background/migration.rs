@@ -24,7 +24,6 @@ use cairn_engine::{
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::{Metrics, ThreadMetrics as Stats};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
 use cairn_protocol::resp::Argv;
@@ -122,8 +121,6 @@ pub struct Migrator {
     settled: Option<(u64, Arc<Units>)>,
     /// Current chunk size.
     chunk_bytes: u64,
-    /// Whether the current chunk's large values are sent as patches.
-    sends_patches: bool,
 }
 
 impl Migrator {
@@ -139,7 +136,6 @@ impl Migrator {
             prepared_targets,
             announced: BTreeMap::new(),
             settled: None,
-            sends_patches: false,
             chunk_bytes,
         }
     }
@@ -213,7 +209,6 @@ impl Migrator {
         if !self.recover_lost_units().await? {
             return Ok(false);
         }
-        self.sends_patches = self.replica().supports(Rule::ValuePatches);
         let units = Arc::clone(self.replica().read().units());
         let given = units.runs().find_map(|(run, state)| match state {
             UnitState::Transferred(shard) => Some((run, shard)),
@@ -590,13 +585,11 @@ impl Migrator {
     ) -> Result<usize, String> {
         let (send, bodies) = channel(4);
         let body_bytes = BATCH_BYTES / self.weight() as usize;
-        let sends_patches = self.sends_patches;
         let cut = move || {
             let put = &mut |body| send.blocking_send(body).map_err(|_| "it was aborted".to_owned());
             let mut batcher = Batcher {
                 body: MigrationBatch::begin(attempt, run),
                 body_bytes,
-                sends_patches,
                 attempt,
                 run,
                 put,
@@ -652,7 +645,7 @@ impl Migrator {
     /// Adds the access metadata of a batch's keys, if eviction may need it.
     fn append_accesses(&self, ops: &mut Vec<u8>) {
         let (engine, now_ms) = (self.replica().read_data(), self.replica().wall_ms());
-        if engine.needs_recency() && engine.store().supports(Rule::SharedLimit) {
+        if engine.needs_recency() {
             append_accesses(ops, &engine.store().view(), engine.recency(), now_ms);
         }
     }
@@ -693,9 +686,7 @@ impl Migrator {
         }
         let first = table.map.owned().iter().find(is_assigned);
         let first = first.filter(|first| first.before != to && run.first.is_slot());
-        // Builds without search have no index definitions and do not support the request.
-        let has_search = self.replica().supports(Rule::Search);
-        let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
+        let Some(first) = first else { return Ok(RunOrder::Later) };
         let request = IndexSurvey::request_args(b"");
         let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
         let reply = self.read(route, run.first.db(), CommandId::InternalSearch, &words).await?;
@@ -813,17 +804,12 @@ fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 struct Batcher<'p> {
     body: MigrationBatch,
     body_bytes: usize,
-    sends_patches: bool,
     attempt: u64,
     run: UnitRange,
     put: &'p mut dyn FnMut(MigrationBatch) -> Result<(), String>,
 }
 
 impl MigrationSink for Batcher<'_> {
-    fn accepts_patches(&self) -> bool {
-        self.sends_patches
-    }
-
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use cairn_config::PEER_PORT_OFFSET;
 use cairn_protocol::cluster::message::{
-    BootstrapReply, BootstrapRequest, Introduce, Join, Joined, Member,
+    BootstrapReply, BootstrapRequest, Introduce, Join, Joined, Member, RefusedCode,
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{ClusterId, NodeId};
@@ -283,7 +283,7 @@ impl Bootstrap {
     ///
     /// # Errors
     /// The identity cannot be persisted, or belongs to a member that lost its data, or to a
-    /// restored part that has found another cluster.
+    /// restored part that has found another cluster, or the peers run an incompatible release.
     pub async fn discover(&self, transport: &SharedTransport) -> Result<Identity, String> {
         let (mut logged, mut logged_at) = (self.progress(), Instant::now());
         tracing::info!("{logged}");
@@ -336,7 +336,7 @@ impl Bootstrap {
         // Long enough for several rounds with an unresponsive peer.
         let silent = self.config.timeouts.scale(PEER_EXPIRY, 6 * DIAL_ROUND_TRIPS);
         self.discovery.lock().begin_round(silent);
-        let mut clusters = Vec::new();
+        let (mut clusters, mut incompatible) = (Vec::new(), None);
         for (address, answer) in answers {
             match answer {
                 Ok((node, Reply::Introduce(other))) => {
@@ -347,10 +347,13 @@ impl Bootstrap {
                 Ok((_, other)) => {
                     tracing::debug!("{address} answered {:?} to an introduction", other.kind());
                 }
+                Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Version => {
+                    incompatible = Some(refused.text);
+                }
                 Err(error) => self.record_failure(&address, describe_error(error)),
             }
         }
-        Ok(clusters)
+        incompatible.filter(|_| clusters.is_empty()).map_or(Ok(clusters), Err)
     }
 
     /// Returns all candidate peer addresses.

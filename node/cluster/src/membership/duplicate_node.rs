@@ -4,15 +4,18 @@
 //!
 //! The address that the other members have on record decides which of the two stops. A node that
 //! merely moved finds nothing at its old address.
+//!
+//! The same probes find a cluster whose release is too old or too new for this build, before the
+//! directory is opened.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_host::entropy;
-use cairn_protocol::cluster::message::{Introduce, Member};
+use cairn_protocol::cluster::message::{Introduce, Member, RefusedCode};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::NodeId;
-use cairn_transport::SharedTransport;
+use cairn_transport::{CallError, SharedTransport};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -29,6 +32,8 @@ pub(super) enum ProbeResult {
     Duplicate,
     /// Another node, with its introduction.
     Other(Introduce),
+    /// A node whose release does not work with this one, with the remedy.
+    Incompatible(String),
 }
 
 /// Sends an introduction to `address`. Returns `None` without a reply.
@@ -53,6 +58,9 @@ pub(super) async fn introduce(
             })
         }
         Ok((_, Reply::Introduce(other))) => Some(ProbeResult::Other(other)),
+        Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Version => {
+            Some(ProbeResult::Incompatible(refused.text))
+        }
         _ => None,
     }
 }
@@ -60,7 +68,7 @@ pub(super) async fn introduce(
 /// Checks that no other process runs as this node. `members` is the stored membership.
 ///
 /// # Errors
-/// A duplicate is running. The message includes the remedy.
+/// A duplicate is running, or only nodes of an incompatible release answer. The message includes the remedy.
 pub(super) async fn check(
     bootstrap: &Bootstrap,
     transport: &SharedTransport,
@@ -78,6 +86,7 @@ pub(super) async fn check(
     let mut answers: FuturesUnordered<_> = waiting.iter().cloned().map(ask).collect();
     let (mut probed, mut duplicates) = (waiting.clone(), BTreeSet::new());
     let (mut is_known_to_others, until) = (false, Instant::now() + timeout * 2);
+    let mut incompatible = None;
     while let Ok(Some((address, result))) = timeout_at(until, answers.next()).await {
         waiting.remove(&address);
         match result {
@@ -93,6 +102,7 @@ pub(super) async fn check(
                     answers.push(ask(known_address));
                 }
             }
+            Some(ProbeResult::Incompatible(why)) => incompatible = Some(why),
             _ => {}
         }
         // Skip the remaining replies: nodes that are down would take the full timeout.
@@ -103,6 +113,10 @@ pub(super) async fn check(
         {
             break;
         }
+    }
+    // One node that was left behind must not keep an upgraded cluster's members from starting.
+    if let Some(why) = incompatible.filter(|_| !is_known_to_others) {
+        return Err(why);
     }
     match duplicates.first() {
         Some(at) if !duplicates.contains(&me.address) && known_at.as_ref() == Some(&me.address) => {

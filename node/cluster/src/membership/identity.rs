@@ -230,7 +230,7 @@ fn serialize(identity: &Identity) -> String {
         "cluster": identity.cluster.to_string(),
         "first_members": members(&identity.first),
         "promised": promised,
-        // Older builds require this field.
+        // Release 0.1.0 requires this field.
         "untold": [],
         "has_voted": identity.has_voted,
     });

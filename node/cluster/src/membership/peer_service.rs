@@ -4,10 +4,10 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use cairn_engine::{ENGINE_V5, ENGINE_V6};
+use cairn_engine::ENGINE_VERSION;
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_host::workers;
-use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5, ENGINE_6};
+use cairn_protocol::cluster::envelope::ENGINE_6;
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
     Join, Joined, Member, Messages, MessagesAck, Refused, RefusedCode,
@@ -32,7 +32,7 @@ pub type MessageHandler =
     Arc<dyn Fn(NodeId, Messages) -> BoxFuture<Option<MessagesAck>> + Send + Sync>;
 
 /// Answers another member's encoded erasure request.
-pub type ErasureHandler = Box<dyn Fn(Bytes) -> BoxFuture<Reply> + Send + Sync>;
+pub type ErasureHandler = Box<dyn Fn(Bytes) -> BoxFuture<Bytes> + Send + Sync>;
 
 /// The handler of all peer requests.
 pub struct Service {
@@ -183,9 +183,8 @@ impl Service {
             })?;
             // Reject a build that lacks the cluster's engine version. The node would stop at its
             // first log entry, and might still count towards the quorum.
-            if let Some(version) = replica.switched_version()
-                && is_older(&bootstrap, &transport, &join.member, version).await?
-            {
+            let version = replica.engine_version();
+            if version == ENGINE_VERSION && is_older(&bootstrap, &transport, &join.member).await? {
                 if known.is_none() {
                     transport.remove_peer(*node);
                 }
@@ -207,24 +206,18 @@ impl Service {
     }
 }
 
-/// Whether a joining node lacks support for the cluster's engine version.
+/// Whether a joining node lacks the newest engine version.
 async fn is_older(
     bootstrap: &Bootstrap,
     transport: &SharedTransport,
     Member { node, address }: &Member,
-    engine_version: u16,
 ) -> Result<bool, Refused> {
-    let feature = match engine_version {
-        ENGINE_V6.. => ENGINE_6,
-        ENGINE_V5 => ENGINE_5,
-        _ => ENGINE_4,
-    };
     // The transport stores the Hello only of registered peers.
     transport.set_peer(*node, address);
     let found = bootstrap.probe(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
     let hello = transport.peers().into_iter().find(|peer| peer.node == *node);
-    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| !hello.has_feature(feature)))
+    Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| !hello.has_feature(ENGINE_6)))
 }
 
 /// Returns the ids and addresses of a group's members.
@@ -239,6 +232,7 @@ impl Handler for Service {
         let ready = |reply: Result<Reply, Refused>| {
             Box::pin(std::future::ready(reply)) as BoxFuture<Result<Reply, Refused>>
         };
+        let is_member = || self.first_replica().is_some_and(|first| first.raft.has_member(from));
         match request {
             Request::Introduce(other) => {
                 let mut own = self.bootstrap.introduce(from, &other);
@@ -283,19 +277,9 @@ impl Handler for Service {
                         Ok(Reply::Forward(shards.serve_read_indexes(from, &read_index).await))
                     });
                 }
-                let first = self.first_replica();
-                let is_member = || first.is_some_and(|first| first.raft.has_member(from));
                 if let PeerRequest::Users { changes } = ask {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(user_sync::answer(follower, changes).await) });
-                }
-                if let PeerRequest::Erasure(request) = ask {
-                    return match self.erasure_handler.get().filter(|_| is_member()) {
-                        Some(handler) => Box::pin(handler(request).map(Ok)),
-                        None => {
-                            ready(Err(refused(RefusedCode::Unavailable, "it is not ready yet")))
-                        }
-                    };
                 }
                 if let PeerRequest::ContinuousBackup(request) = ask {
                     let manager = self.manager.get().filter(|_| is_member()).cloned();
@@ -331,6 +315,14 @@ impl Handler for Service {
                     Err(error) => ready(Err(error)),
                 }
             }
+            Request::Erasure(request) => match self.erasure_handler.get().filter(|_| is_member()) {
+                Some(handler) => Box::pin(handler(request).map(|reply| Ok(Reply::Erasure(reply)))),
+                None => ready(Err(refused(RefusedCode::Unavailable, "it is not ready yet"))),
+            },
+            Request::ApplyLag(applied_bytes) => ready(self.shard(shard).map(|router| {
+                router.replica().pace_writes_for(from, applied_bytes);
+                Reply::ApplyLag(())
+            })),
             Request::Messages(messages) => {
                 let taken = self.message_handler.get().map(|take| take(from, messages));
                 Box::pin(async move {

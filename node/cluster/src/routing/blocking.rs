@@ -13,15 +13,12 @@ use bytes::Bytes;
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_protocol::cluster::deliveries::{DeliveryPage, DeliveryResult, QueuePosition};
-use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
-use cairn_protocol::cluster::forward::{DELIVERIES, ENQUEUE, PeerRequest};
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
-use cairn_protocol::command::blocking::is_null_reply;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
-use cairn_replica::batch::replies::SentCommand;
-use cairn_replica::batch::{Batch, Submission};
+use cairn_replica::batch::Batch;
 use cairn_replica::replica::Role;
 use cairn_replica::waiters::delivery_attempt::Recipient;
 use cairn_replica::waiters::{WaitEnd, Waiter};
@@ -36,11 +33,6 @@ use super::serve_blocking::LONG_POLL_TIMEOUT;
 
 /// Minimum time between a client's dismissal from a queue and its next attempt.
 const REQUEUE_INTERVAL: Duration = Duration::from_millis(5);
-/// Interval between attempts at a leader that cannot queue remote clients.
-const OLD_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between checks for cancellation while polling a leader that cannot queue remote
-/// clients.
-const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum timeout of a request for deliveries.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -199,14 +191,6 @@ impl RemoteShard {
         caller: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
     ) -> Result<WaitAttempt, UnknownOutcome> {
-        match self.keeps_deliveries(leader).await {
-            Some(true) => {}
-            Some(false) => return self.poll_old_leader(op, caller, on_wait).await,
-            None => {
-                self.skip_node(leader, None);
-                return Ok(WaitAttempt::NoLeader);
-            }
-        }
         let mut batch = Batch::default();
         batch.set_proto(caller.proto);
         let spec = OpRef::decode(op).map_err(|_| UnknownOutcome)?.command.spec();
@@ -216,7 +200,7 @@ impl RemoteShard {
         let locator = Locator::Hints(self);
         let response = locator.ask(leader, Class::Replication, request).await;
         let position = match locator.handle_response(leader, response, false) {
-            Ok(LeaderReply { flags, count, payload }) if flags & ENQUEUE != 0 => {
+            Ok(LeaderReply { flags, count, payload }) => {
                 match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
                     (Ok(payload), 0) => QueuePosition::decode(payload).ok_or(UnknownOutcome)?,
                     (Ok(payload), _) => {
@@ -227,7 +211,6 @@ impl RemoteShard {
                     (Err(_), _) => return self.withdraw_and_resolve(wait).await,
                 }
             }
-            Ok(_) => return Err(UnknownOutcome),
             Err(AttemptError::Rejected(why)) => {
                 return Ok(WaitAttempt::Done(WaitOutcome::Refused(why)));
             }
@@ -269,7 +252,7 @@ impl RemoteShard {
                 }
                 (Some(RemoteWaitResult::Dismissed), _) => return Ok(WaitAttempt::Dismissed),
                 (Some(RemoteWaitResult::Lost), _) => return Err(UnknownOutcome),
-                (None, Ok(Forwarded::Done { flags, count, payload })) if flags & ENQUEUE != 0 => {
+                (None, Ok(Forwarded::Done { flags, count, payload })) => {
                     match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
                         (_, 0) => return Ok(WaitAttempt::Dismissed),
                         (Ok(payload), 1) => {
@@ -286,7 +269,6 @@ impl RemoteShard {
                     }
                 }
                 (None, Ok(Forwarded::NotLeader { leader: hint })) => self.skip_node(leader, hint),
-                // An older build keeps no deliveries. Another node may have them.
                 (None, _) => self.skip_node(leader, None),
             }
             if forwarder.now() - start > forwarder.request_timeout() {
@@ -326,58 +308,6 @@ impl RemoteShard {
         }
     }
 
-    /// Whether a node's build keeps deliveries for remote clients; `None` if it is unreachable.
-    async fn keeps_deliveries(&self, node: NodeId) -> Option<bool> {
-        if self.delivery_node.load(Ordering::Relaxed) == node.0 && node.0 != 0 {
-            return Some(true);
-        }
-        let transport = self.any_replica.transport()?;
-        for must_probe in [false, true] {
-            if must_probe && !self.forwarder().is_alive(node).await {
-                return None;
-            }
-            let peer = transport.peers().into_iter().find(|peer| peer.node == node);
-            if let Some(hello) = peer.and_then(|peer| peer.hello) {
-                let keeps = hello.has_feature(FEATURE_DELIVERIES);
-                if keeps {
-                    self.delivery_node.store(node.0, Ordering::Relaxed);
-                }
-                return Some(keeps);
-            }
-        }
-        None
-    }
-
-    /// Polls a leader whose build cannot queue remote clients.
-    async fn poll_old_leader(
-        &self,
-        op: &[u8],
-        caller: &BlockingCaller<'_>,
-        on_wait: &impl Fn(),
-    ) -> Result<WaitAttempt, UnknownOutcome> {
-        let mut submission = Submission::new();
-        {
-            let mut batch = submission.batch();
-            batch.set_proto(caller.proto);
-            batch.push_again(&SentCommand { op: op.to_vec(), writes: true });
-        }
-        self.run(&mut submission, caller.session, caller.stats).await?;
-        let (mut reply, is_wrong_shard) = (Vec::new(), submission.batch().is_misrouted());
-        submission.batch().take_replies(&mut reply);
-        if is_wrong_shard {
-            return Ok(WaitAttempt::Delivered(DeliveryResult::WrongShard));
-        }
-        if !is_null_reply(&reply) {
-            return Ok(WaitAttempt::Delivered(DeliveryResult::Reply(reply.into())));
-        }
-        on_wait();
-        let end = self.forwarder().now() + OLD_LEADER_POLL_INTERVAL;
-        while self.forwarder().now() < end && !caller.leaves.load(Ordering::Relaxed) {
-            self.forwarder().sleep(CANCEL_CHECK_INTERVAL).await;
-        }
-        Ok(WaitAttempt::Dismissed)
-    }
-
     /// Long-polls forever for deliveries to local clients that are queued at another node.
     pub async fn poll_deliveries(self: Arc<Self>) {
         let (mut backoff, min_timeout) =
@@ -394,7 +324,7 @@ impl RemoteShard {
                 _ => min_timeout,
             };
             let page = match response {
-                Ok(Forwarded::Done { flags, payload, .. }) if flags & DELIVERIES != 0 => {
+                Ok(Forwarded::Done { flags, payload, .. }) => {
                     let whole = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
                     whole.and_then(DeliveryPage::decode)
                 }

@@ -4,27 +4,23 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
 
-use cairn_protocol::cluster::forward::{ForwardedCommands, PeerRequest, SEVERAL};
-use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
+use cairn_protocol::cluster::forward::{ForwardedCommands, PeerRequest};
+use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::multi_batch::{self, Outcome};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_raft::runtime::Instant;
 use cairn_replica::batch::codec::is_transaction_step;
 use cairn_replica::group_commit::yield_to_ready_tasks;
 use cairn_transport::{BoxFuture, Call, CallError, Class};
 use futures_util::FutureExt;
-use futures_util::future::{Shared, join_all};
+use futures_util::future::Shared;
 use parking_lot::Mutex;
 
 use super::forwarder::Forwarder;
 
 /// Clients per message. The first chunks of all their replies must fit in 16 MiB.
 const CLIENTS_MAX: usize = 14;
-/// How long coalescing stays off for a node that does not support it.
-const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type ForwardResult = Result<Forwarded, CallError>;
 
@@ -42,8 +38,6 @@ struct CoalescedRequest {
 #[derive(Default)]
 struct ThreadState {
     pending: Vec<(RouteKey, Arc<Mutex<CoalescedRequest>>)>,
-    /// Nodes of an older build, with the time of detection.
-    old: Vec<(NodeId, Instant)>,
 }
 
 thread_local! {
@@ -85,12 +79,8 @@ impl Forwarder<'_> {
         let Some(transport) = self.any_replica.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
         };
-        let (route, now) =
-            ((transport.node(), to, self.shard, is_transaction_step(&commands)), self.now());
-        let (pending, at) = THREAD.with_borrow_mut(|thread| {
-            thread.old.retain(|(_, since)| now - *since < FALLBACK_DURATION);
-            thread.add(route, commands)
-        });
+        let route = (transport.node(), to, self.shard, is_transaction_step(&commands));
+        let (pending, at) = THREAD.with_borrow_mut(|thread| thread.add(route, commands));
         yield_to_ready_tasks().await;
         let sent = {
             let mut coalesced = pending.lock();
@@ -106,7 +96,7 @@ impl Forwarder<'_> {
                     Box::pin(asked.map(move |reply| forwarded(to, reply?)))
                         as BoxFuture<ForwardResult>
                 };
-                let sending = send(ask, to, all, now);
+                let sending = send(ask, to, all);
                 coalesced.sent = Some((Box::pin(sending) as BoxFuture<_>).shared());
             }
             coalesced.sent.clone()
@@ -128,29 +118,19 @@ fn forwarded(to: NodeId, reply: Reply) -> ForwardResult {
 async fn send(
     ask: impl Fn(PeerRequest) -> BoxFuture<ForwardResult>,
     to: NodeId,
-    all: Vec<ForwardedCommands>,
-    now: Instant,
+    mut all: Vec<ForwardedCommands>,
 ) -> Arc<[ForwardResult]> {
-    let is_old = THREAD.with_borrow(|thread| thread.old.iter().any(|(node, _)| *node == to));
-    if all.len() > 1 && !is_old {
-        match ask(PeerRequest::MultiBatch(all.clone())).await {
-            Ok(Forwarded::Done { flags, payload, .. }) if flags & SEVERAL != 0 => {
-                let outcomes = multi_batch::decode_outcomes(&payload).unwrap_or_default();
-                return outcomes
-                    .into_iter()
-                    .map(|outcome| outcome_to_result(to, outcome))
-                    .collect();
-            }
-            // Nothing was executed: older builds reject the request or see it as empty.
-            Ok(Forwarded::Done { .. })
-            | Err(CallError::Refused {
-                refused: Refused { code: RefusedCode::Malformed, .. },
-                ..
-            }) => THREAD.with_borrow_mut(|thread| thread.old.push((to, now))),
-            response => return vec![response; all.len()].into(),
-        }
+    let count = all.len();
+    if count == 1 {
+        return [ask(PeerRequest::Commands(all.remove(0))).await].into();
     }
-    join_all(all.into_iter().map(|commands| ask(PeerRequest::Commands(commands)))).await.into()
+    match ask(PeerRequest::MultiBatch(all)).await {
+        Ok(Forwarded::Done { payload, .. }) => {
+            let outcomes = multi_batch::decode_outcomes(&payload).unwrap_or_default();
+            outcomes.into_iter().map(|outcome| outcome_to_result(to, outcome)).collect()
+        }
+        response => vec![response; count].into(),
+    }
 }
 
 fn outcome_to_result(to: NodeId, outcome: Outcome) -> ForwardResult {
@@ -160,8 +140,10 @@ fn outcome_to_result(to: NodeId, outcome: Outcome) -> ForwardResult {
 #[cfg(test)]
 mod tests {
     use std::future::ready;
+    use std::time::Duration;
 
     use bytes::Bytes;
+    use cairn_protocol::cluster::forward::SEVERAL;
     use cairn_protocol::cluster::message::ForwardKind;
 
     use super::*;
@@ -203,28 +185,20 @@ mod tests {
             })) as BoxFuture<ForwardResult>
         };
         let all = (7..10).map(commands).collect();
-        let sent = send(ask, NodeId(to), all, Instant::from_nanos(0)).now_or_never();
+        let sent = send(ask, NodeId(to), all).now_or_never();
         let requests = *requests.lock();
         (sent.expect("all is answered").to_vec(), requests)
     }
 
     #[test]
-    fn each_client_gets_its_own_answer_from_nodes_of_any_build() {
+    fn each_client_gets_its_own_answer() {
         let each: Vec<ForwardResult> = (7..10).map(|session| Ok(done(session))).collect();
         let knows = |all: Vec<ForwardedCommands>| {
             let outcomes: Vec<Outcome> = all.iter().map(|one| Ok(done(one.session))).collect();
             let payload = multi_batch::encode_outcomes(&outcomes);
             Ok(Forwarded::Done { count: 0, flags: SEVERAL, payload })
         };
-        assert_eq!(asked(1, knows), (each.clone(), 1));
-        let sees_none = |_| Ok(Forwarded::Done { count: 0, flags: 0, payload: Bytes::new() });
-        assert_eq!(asked(2, sees_none), (each.clone(), 4));
-        let cannot_read = |_| {
-            let refused = Refused { code: RefusedCode::Malformed, text: "step 7".to_owned() };
-            Err(CallError::Refused { to: NodeId(3), refused })
-        };
-        assert_eq!(asked(3, cannot_read), (each.clone(), 4));
-        assert_eq!(asked(3, cannot_read), (each, 3), "it is not asked that again for a while");
+        assert_eq!(asked(1, knows), (each, 1));
     }
 
     #[test]

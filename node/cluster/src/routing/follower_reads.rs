@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cairn_engine::Touch;
 use cairn_host::metrics::{Counter, ThreadMetrics as Stats};
-use cairn_protocol::cluster::envelope::FEATURE_READ_INDEX;
 use cairn_protocol::cluster::forward::{PeerRequest, READ_INDEX};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
@@ -77,13 +76,10 @@ async fn fetch_read_indexes(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answ
     let request = PeerRequest::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
     let (start, guards) =
         (forwarder.now(), Vec::from_iter(replicas.into_iter().map(ReadIndexGuard::begin)));
-    let response = match forwarder.has_feature(leader, FEATURE_READ_INDEX) {
-        false => None,
-        true => tokio::select! {
-            biased;
-            response = forwarder.send(leader, Class::Replication, request) => response.ok(),
-            () = forwarder.sleep(forwarder.probe_timeout()) => None,
-        },
+    let response = tokio::select! {
+        biased;
+        response = forwarder.send(leader, Class::Replication, request) => response.ok(),
+        () = forwarder.sleep(forwarder.probe_timeout()) => None,
     };
     let mut answers = decode_answers(match &response {
         Some(Forwarded::Done { flags: READ_INDEX, payload, .. }) => payload,

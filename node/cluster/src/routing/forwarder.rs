@@ -158,11 +158,6 @@ impl Forwarder<'_> {
         self.any_replica.timeouts().scale(PROBE_TIMEOUT, 2)
     }
 
-    /// Whether a node has advertised a feature.
-    pub fn has_feature(&self, node: NodeId, feature: u64) -> bool {
-        self.any_replica.transport().is_some_and(|transport| transport.has_feature(node, feature))
-    }
-
     pub async fn send(
         &self,
         to: NodeId,
@@ -314,8 +309,7 @@ pub(super) fn classify_error(error: &CallError, is_read: bool) -> AttemptError {
         }
         CallError::Refused { refused, .. } if refused.code == RefusedCode::Malformed => {
             AttemptError::Rejected(format!(
-                "ERR the leader cannot decode this request, perhaps because it runs an older \
-                 build: {}",
+                "ERR the leader cannot decode this request: {}",
                 refused.text
             ))
         }
@@ -359,11 +353,14 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::compat::removed_refusal;
 
     #[test]
     fn a_removal_is_recognised_by_its_code_or_its_old_text() {
-        for refused in [refused(RefusedCode::Removed, "any text"), removed_refusal()] {
+        let text = "this node was taken out of its cluster: ask another, or start this one with an \
+                    empty --dir to have it join again";
+        for refused in
+            [refused(RefusedCode::Removed, "any text"), refused(RefusedCode::Malformed, text)]
+        {
             let error = CallError::Refused { to: NodeId(2), refused };
             assert_eq!(classify_error(&error, false), AttemptError::Rejected(removed_error()));
         }

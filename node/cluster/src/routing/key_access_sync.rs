@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cairn_engine::Recency;
-use cairn_protocol::cluster::envelope::FEATURE_READ_INDEX;
 use cairn_protocol::cluster::forward::{PeerRequest, RECENCY};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_replica::replica::Role;
@@ -28,8 +27,7 @@ impl Router {
         let Role::Follower(Some(leader)) = self.replica.raft.role() else { return };
         for report in accesses.chunks(ACCESSES_PER_REPORT) {
             let request = PeerRequest::KeyAccesses(report.concat().into());
-            let is_supported = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
-            if !is_supported || self.ask_leader(leader, request).await.is_err() {
+            if self.ask_leader(leader, request).await.is_err() {
                 return;
             }
         }

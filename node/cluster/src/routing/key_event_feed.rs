@@ -38,15 +38,6 @@ pub struct FeedUpdate {
     pub key_events: Vec<EventRecord>,
 }
 
-/// Why a poll of the feed failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FeedError {
-    /// Transient: retry at this or another node.
-    Retry,
-    /// The leader's build has no feed.
-    Older,
-}
-
 impl Router {
     /// Serves a long poll for events. A follower only records which events to retain.
     pub(super) async fn serve_feed(
@@ -92,24 +83,19 @@ impl Router {
 
 impl RemoteShard {
     /// Long-polls for events of `classes` after the entry `upto`, or from now on if that is `None`.
-    ///
-    /// # Errors
-    /// [`FeedError`].
+    /// Returns `None` after a transient failure.
     pub async fn poll_feed(
         &self,
         classes: EventClasses,
         upto: Option<LogIndex>,
-    ) -> Result<FeedUpdate, FeedError> {
+    ) -> Option<FeedUpdate> {
         let (locator, leader) = (Locator::Hints(self), self.leader());
         let request = PeerRequest::Feed { classes: classes.bits(), upto };
         let response = locator.ask(leader, Class::Messages, request).await;
         let LeaderReply { count, flags, payload } =
-            locator.handle_response(leader, response, true).map_err(|_| FeedError::Retry)?;
-        if flags & FEED == 0 {
-            return Err(FeedError::Older);
-        }
-        let page = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
-        page.and_then(|page| decode_update(&page, count > 0)).ok_or(FeedError::Retry)
+            locator.handle_response(leader, response, true).ok()?;
+        let page = self.forwarder().fetch_whole(leader, flags, payload).await.ok()?;
+        decode_update(&page, count > 0)
     }
 
     /// Asks the followers to retain the same events, in case of a failover.

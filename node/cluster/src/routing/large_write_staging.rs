@@ -12,7 +12,6 @@ use cairn_engine::{StageChunk, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::once::DedupId;
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -118,12 +117,6 @@ pub async fn propose(client: &mut ShardClient<'_>, write: Write<'_>) -> Result<(
 /// # Errors
 /// As [`propose`].
 pub async fn run_staged(client: &mut ShardClient<'_>) -> Result<(), WireError> {
-    if client.local().is_some_and(|replica| !replica.supports(Rule::LargeOps)) {
-        client.batch().take_replies(&mut Vec::new());
-        return Err(WireError::Static(
-            "ERR a command this large can be used once all nodes of the cluster run this version",
-        ));
-    }
     let id = client.new_stage_id();
     // The chunks reuse the client's batch, so set the operation aside.
     let mut whole = std::mem::take(&mut *client.batch());

@@ -32,8 +32,6 @@ pub struct RemoteShard {
     pub(super) limit: ForwardLimit,
     /// Local clients blocked on its keys.
     pub(super) waits: RemoteWaits,
-    /// The last node known to keep deliveries for remote clients.
-    pub(super) delivery_node: AtomicU64,
 }
 
 /// The locations of a shard's replicas.
@@ -48,7 +46,7 @@ struct ReplicaLocations {
 impl RemoteShard {
     /// Creates the route. It sends nothing before [`RemoteShard::set_replicas`] is called.
     pub fn new(shard: ShardId, any_replica: Arc<Replica>) -> RemoteShard {
-        let (locations, leader, needs_probe, limit, waits, delivery_node) = Default::default();
+        let (locations, leader, needs_probe, limit, waits) = Default::default();
         RemoteShard {
             shard,
             any_replica,
@@ -58,7 +56,6 @@ impl RemoteShard {
             is_retired: AtomicBool::new(false),
             limit,
             waits,
-            delivery_node,
         }
     }
 

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::ThreadMetrics as Stats;
-use cairn_protocol::cluster::forward::{PeerRequest, REMOVE, index_of};
+use cairn_protocol::cluster::Request;
+use cairn_protocol::cluster::forward::{PeerRequest, index_of};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_raft::runtime::{Instant, PausePoint};
 use cairn_replica::batch::{Submission, SubmissionOutcome};
 use cairn_replica::replica::{Replica, Role};
 use cairn_replica::tenant_scheduler::TenantPermit;
-use cairn_transport::{CallError, Class};
+use cairn_transport::{Call, CallError, Class};
 use parking_lot::{Mutex, RwLock};
 
 use super::chunked_replies::PendingReplies;
@@ -276,6 +277,15 @@ impl Router {
         Locator::Raft(self).ask(leader, Class::Replication, request).await
     }
 
+    /// Tells `leader` how much this lagging follower has applied since its last report.
+    pub(crate) async fn report_apply_lag(&self, leader: NodeId, applied_bytes: u64) {
+        let Some(transport) = self.replica.transport() else { return };
+        let (request, shard) = (Request::ApplyLag(applied_bytes), self.replica.shard());
+        let (class, deadline) = (Class::Replication, self.forwarder().probe_timeout());
+        // A lost report only delays the effect.
+        let _ = transport.call(Call { to: leader, class, shard, request, deadline }).await;
+    }
+
     /// Asks the leader to remove a member permanently.
     ///
     /// # Errors
@@ -289,16 +299,10 @@ impl Router {
             leader.ok_or("there is currently no leader to remove the member: try again")?;
         let response = self.ask_leader(leader, PeerRequest::Remove { node }).await;
         match response {
-            Ok(Forwarded::Done { flags, payload, .. }) if flags & REMOVE != 0 => {
-                match payload.is_empty() {
-                    true => Ok(()),
-                    false => Err(String::from_utf8_lossy(&payload).into_owned()),
-                }
+            Ok(Forwarded::Done { payload, .. }) if payload.is_empty() => Ok(()),
+            Ok(Forwarded::Done { payload, .. }) => {
+                Err(String::from_utf8_lossy(&payload).into_owned())
             }
-            Ok(Forwarded::Done { .. }) => Err(format!(
-                "the leader, node {leader}, runs an older build: send the command to it \
-                       directly"
-            )),
             Ok(Forwarded::NotLeader { .. }) => Err("the leader has just changed: try again".into()),
             Err(error) => Err(format!(
                 "{error}; the member may still have been removed: check CAIRN.RAFT STATUS"

@@ -9,9 +9,7 @@ use cairn_host::backoff::Backoff;
 use cairn_protocol::cluster::deliveries::{
     DeliveryAck, DeliveryPage, DeliveryResult, QueuePosition, WaitQueueId,
 };
-use cairn_protocol::cluster::forward::{
-    DELIVERIES, ENQUEUE, ForwardedCommands, LEAVE, PeerRequest, WAIT,
-};
+use cairn_protocol::cluster::forward::{DELIVERIES, ENQUEUE, ForwardedCommands, PeerRequest};
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
@@ -66,8 +64,7 @@ impl Router {
         self.replica.transport().is_none_or(|transport| transport.node() == node)
     }
 
-    /// Handles [`PeerRequest::Enqueue`], [`PeerRequest::Withdraw`] and [`PeerRequest::Deliveries`],
-    /// and their equivalents from older builds.
+    /// Handles [`PeerRequest::Enqueue`], [`PeerRequest::Withdraw`] and [`PeerRequest::Deliveries`].
     pub(super) async fn serve_waits(
         &self,
         from: NodeId,
@@ -83,17 +80,6 @@ impl Router {
             PeerRequest::Deliveries { wait, received, queue } => {
                 self.serve_deliveries(from, wait, received, queue).await
             }
-            PeerRequest::Wait(commands) => self.enqueue_older(from, &commands).await,
-            PeerRequest::WaitKeepAlive { session } => {
-                Ok(match self.queue_of(from, session).await {
-                    Some(queue) => {
-                        let count = u32::try_from(queue.number).unwrap_or(u32::MAX);
-                        Forwarded::Done { count, flags: WAIT, payload: Default::default() }
-                    }
-                    None => self.not_leader(),
-                })
-            }
-            PeerRequest::Leave { session } => Ok(self.leave_older(from, session).await),
             _ => Err(refused(RefusedCode::Malformed, "no such blocked client")),
         }
     }
@@ -267,48 +253,6 @@ impl Router {
                 self.replica.waiters.forget_silent(self.now(), SILENCE_TIMEOUT);
             }
         }
-    }
-
-    /// [`Router::enqueue`] for older builds, which read deliveries from their own replica.
-    async fn enqueue_older(
-        &self,
-        from: NodeId,
-        commands: &ForwardedCommands,
-    ) -> Result<Forwarded, Refused> {
-        let waiters = &self.replica.waiters;
-        let queued = Forwarded::Done { count: 0, flags: WAIT, payload: Default::default() };
-        let who = Recipient { node: from, wait: commands.session };
-        let (op, batch) = unpack(commands)?;
-        if waiters.client(who).is_some() {
-            return Ok(queued);
-        }
-        if self.queue_of(from, who.wait).await.is_none() {
-            return Ok(self.not_leader());
-        }
-        let waiter = waiters.add_as(who, op, batch.proto(), true);
-        self.try_first(&waiter).await?;
-        match waiter.take_end() {
-            None => Ok(queued),
-            Some(WaitEnd::Served(DeliveryResult::Reply(reply))) => {
-                Ok(Forwarded::Done { count: 1, flags: WAIT, payload: reply })
-            }
-            Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),
-            Some(_) => Ok(Forwarded::NotLeader { leader: None }),
-        }
-    }
-
-    /// Dequeues a client of an older build. Any delivery to it is in the log up to the returned
-    /// index.
-    async fn leave_older(&self, node: NodeId, session: u64) -> Forwarded {
-        let waiters = &self.replica.waiters;
-        if let Some(waiter) = waiters.client(Recipient { node, wait: session }) {
-            waiters.leave(&waiter);
-            // The result can be ignored: if the wait does not end, the requesting node times out
-            // too.
-            let _ = self.with_timeout(waiter.end()).await;
-        }
-        let last = self.replica.status().last.unwrap_or_default();
-        Forwarded::Done { count: 1, flags: LEAVE, payload: last.0.to_le_bytes().to_vec().into() }
     }
 
     /// Awaits `done` for at most the request timeout.

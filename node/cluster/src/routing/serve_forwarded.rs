@@ -10,7 +10,6 @@ use cairn_host::buffer_budget::BUFFERS;
 use cairn_host::in_progress_guard::CountGuard;
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_host::{clock, entropy};
-use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
 use cairn_protocol::cluster::forward::{
     BACKUP, ForwardedCommands, PeerRequest, REMOVE, SEVERAL, TIMED, WATCH_ABORTED,
     encode_replicated_count,
@@ -139,10 +138,6 @@ impl Router {
                 self.replica.wait_for_engine().await;
                 Ok(self.serve_recency(since_ms, from))
             }
-            PeerRequest::ApplyLag { applied_bytes } => {
-                self.replica.pace_writes_for(from, applied_bytes);
-                Ok(done())
-            }
             PeerRequest::KeyAccesses(uses) => {
                 self.recency().await.count_reported(&uses, self.replica.wall_ms());
                 Ok(done())
@@ -172,15 +167,8 @@ impl Router {
                 let client = (from, session);
                 self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())
             }
-            PeerRequest::WaitKeepAlive { .. } | PeerRequest::Leave { .. } => {
-                self.serve_waits(from, request).await
-            }
-            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
-                Ok(self.not_leader())
-            }
-            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => {
-                self.serve_waits(from, request).await
-            }
+            PeerRequest::Enqueue(..) if !self.has_majority().await => Ok(self.not_leader()),
+            PeerRequest::Enqueue(..) => self.serve_waits(from, request).await,
             // These requests are handled by a higher layer or earlier in this function. If one gets
             // here, answer it like an empty batch.
             PeerRequest::Report
@@ -189,12 +177,11 @@ impl Router {
             | PeerRequest::Admin(_)
             | PeerRequest::Artifacts(_)
             | PeerRequest::ContinuousBackup(_)
-            | PeerRequest::Erasure(_)
-            | PeerRequest::Feed { .. } => Ok(done()),
-            PeerRequest::Deliveries { .. }
+            | PeerRequest::Feed { .. }
+            | PeerRequest::Deliveries { .. }
             | PeerRequest::Withdraw { .. }
-            | PeerRequest::ReadIndex(_) => Ok(done()),
-            PeerRequest::Users { .. } => Ok(done()),
+            | PeerRequest::ReadIndex(_)
+            | PeerRequest::Users { .. } => Ok(done()),
             PeerRequest::Commands(commands) => self.serve_commands(from, commands, &stats).await,
             PeerRequest::MultiBatch(all) => {
                 let each = all.into_iter();
@@ -332,18 +319,10 @@ impl Router {
         if !self.replica.accepts_version(needed) {
             // If the shard or its leader is new, it will soon switch to the required engine
             // version, so let the sender retry.
-            return Err(match self.replica.all_support_engine_v4() || !self.replica.is_in_term() {
-                true => AttemptError::NoLeader,
-                false => {
-                    AttemptError::Rejected("another node has not been upgraded yet".to_owned())
-                }
-            });
+            return Err(AttemptError::NoLeader);
         }
         self.run_local(&submission, stats).await?;
-        let may_number = || self.forwarder().has_feature(from, FEATURE_DELIVERIES);
-        let answer =
-            submission.batch().answer(commands.is_single_transaction, may_number, self.now());
-        Ok(Some(answer))
+        Ok(Some(submission.batch().answer(commands.is_single_transaction, self.now())))
     }
 
     /// Answers reads a few per lock acquisition, as a connection does. Yields in between, because

@@ -14,7 +14,7 @@ use cairn_engine::Watch;
 use cairn_host::metrics::Metrics as Counts;
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_protocol::checksum::ChecksummedBytes;
-use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4, ENGINE_5, ENGINE_6};
+use cairn_protocol::cluster::envelope::{ENGINE_5, ENGINE_6};
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Entry, EntryKind, GroupHeartbeat, GroupHeartbeatReply, Heartbeat,
@@ -23,7 +23,6 @@ use cairn_protocol::cluster::message::{
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
@@ -36,9 +35,7 @@ use cairn_replica::batch::WatchGuard;
 use cairn_replica::paging::{self, Resources};
 use cairn_replica::recovery;
 use cairn_replica::recovery::Options;
-use cairn_replica::replica::proposing::internal_entries::{
-    SILENT_MEMBER_TIMEOUT, UPGRADE_CHECK_INTERVAL,
-};
+use cairn_replica::replica::proposing::internal_entries::UPGRADE_CHECK_INTERVAL;
 use cairn_replica::replica::testing::entry_with_header;
 use cairn_replica::replica::{Replica, ReplicaConfig, Unready};
 use cairn_replica::start;
@@ -75,7 +72,7 @@ struct PeerBehaviour {
     /// Targets of leadership transfers.
     transfer_targets: Vec<NodeId>,
     /// The feature bits that each peer advertises.
-    features: BTreeMap<NodeId, u64>,
+    features: BTreeMap<NodeId, u16>,
 }
 
 impl PeerBehaviour {
@@ -148,13 +145,8 @@ impl Transport for MockPeers {
             node: *node,
             address: String::new(),
             hello: Some(Hello {
-                node: *node,
-                cluster: ClusterId::NONE,
-                versions: (1, 1),
                 features: *features,
-                boot_id: [0; 16],
-                class: 0,
-                address: String::new(),
+                ..Hello::of_this_build(*node, ClusterId::NONE)
             }),
             links: Default::default(),
         });
@@ -425,126 +417,56 @@ impl Scenario {
 #[test]
 fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
     let scene = ahead();
-    scene.peer_behaviour().features = OTHERS.map(|node| (node, ENGINE_2)).into();
     assert!(!scene.is_ahead());
     assert_eq!(scene.value("k"), b"$1\r\nv\r\n");
     scene.pass(Duration::from_millis(1100));
     assert_eq!(scene.value("k"), b"$-1\r\n", "time stands still");
 }
 
-/// An older build would halt at the entry that sets the clock back, and an unreachable member may
-/// run an older build.
-// Promise: reference/guarantees.md#expiry-and-clocks
+/// The group starts without a switch, like the data of an old release. Engine 1 would roll the users
+/// back.
+// Promise: operations/upgrading.md#upgrading-from-an-older-release
 #[test]
-#[ignore = "slow"]
-fn a_clock_is_not_set_back_before_every_member_knows_how() {
-    let scene = ahead();
-    let [one, other] = OTHERS;
-    scene.peer_behaviour().features.insert(one, ENGINE_2);
-    assert!(scene.is_ahead(), "the other may be of an older build");
-    scene.peer_behaviour().features.insert(other, 0);
-    scene.pass(SILENT_MEMBER_TIMEOUT);
-    assert!(scene.is_ahead(), "it is");
-    scene.peer_behaviour().features.remove(&other);
-    assert!(!scene.is_ahead(), "nothing was heard of it for a minute");
-}
-
-/// On a rollback, an older build also restores the snapshot's users. All members must do the same
-/// until it is upgraded.
-#[test]
-fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
-    for (known, wanted) in [(ENGINE_2, "old"), (ENGINE_2 | ENGINE_3, "new")] {
-        let scene = Scenario::new();
-        let features = OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3));
-        scene.peer_behaviour().features = features.into();
-        scene.peer_behaviour().features.insert(OTHERS[1], known);
-        scene.lead();
-        for (command, words) in [
-            (CommandId::Set, "SET {acl}user:u old"),
-            (CommandId::SnapshotCreate, "CAIRN.SNAPSHOT CREATE s"),
-            (CommandId::Set, "SET {acl}user:u new"),
-            (CommandId::SnapshotRollback, "CAIRN.SNAPSHOT ROLLBACK s"),
-            (CommandId::Get, "GET {acl}user:u"),
-        ] {
-            let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-            let (submission, argv) = (Submission::new(), Argv::from(&words[..]));
-            let reply = match command {
-                CommandId::Get => {
-                    submission.batch().push_read(command.spec(), Db::STAGE.0, argv, false);
-                    format!("$3\r\n{wanted}\r\n")
-                }
-                _ => {
-                    submission.batch().push_write(command.spec(), Db::STAGE.0, argv, false);
-                    "+OK\r\n".to_owned()
-                }
-            };
-            assert_eq!(scene.reply_to(submission), reply.as_bytes(), "{command:?}");
-        }
-    }
-}
-
-/// The new engine version accepts writes that an older build would reject, so an older build halts
-/// at the version switch. The leader delays the switch until every member is known to support it.
-#[test]
-#[ignore = "slow"]
-fn the_limit_is_filled_once_every_member_knows_how() {
+fn a_leader_switches_to_engine_5_before_its_first_write() {
     let scene = Scenario::new();
+    scene.follow(5, Some(id(0, 0)), 2, vec![blank(5, 1), set(5, 2, "old")]);
+    assert!(scene.eventually(SOON, || scene.replica.applied() == LogIndex(2)));
+    assert_eq!(scene.replica.switched_version(), 0);
+    scene.peer_behaviour().gone.insert(OTHERS[1]);
     scene.lead();
-    let fills = || {
-        scene.pass(UPGRADE_CHECK_INTERVAL);
-        let submission = Submission::new();
-        let argv = [&b"SET"[..], b"k", b"v"];
-        submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
-        assert_eq!(scene.reply_to(submission), b"+OK\r\n");
-        scene.replica.read().store().supports(Rule::FullLimit)
-    };
-    let [one, other] = OTHERS;
-    scene.peer_behaviour().features.insert(one, ENGINE_2);
-    scene.pass(SILENT_MEMBER_TIMEOUT);
-    assert!(!fills(), "nobody knows what the other knows");
-    scene.peer_behaviour().features.insert(other, 0);
-    assert!(!fills(), "it is of an older build");
-    scene.peer_behaviour().features.insert(other, ENGINE_2);
-    assert!(fills(), "it was upgraded");
+    for (command, words, reply) in [
+        (CommandId::Set, "SET {acl}user:u old", "+OK\r\n"),
+        (CommandId::SnapshotCreate, "CAIRN.SNAPSHOT CREATE s", "+OK\r\n"),
+        (CommandId::Set, "SET {acl}user:u new", "+OK\r\n"),
+        (CommandId::SnapshotRollback, "CAIRN.SNAPSHOT ROLLBACK s", "+OK\r\n"),
+        (CommandId::GetDel, "GETDEL {acl}user:u", "$3\r\nnew\r\n"),
+    ] {
+        let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+        let (submission, argv) = (Submission::new(), Argv::from(&words[..]));
+        submission.batch().push_write(command.spec(), Db::STAGE.0, argv, false);
+        assert_eq!(scene.reply_to(submission), reply.as_bytes(), "{command:?}");
+        assert_eq!(scene.replica.switched_version(), 5);
+    }
+    assert_eq!(scene.value("k"), b"$3\r\nold\r\n");
 }
 
 // Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     let scene = Scenario::new();
-    let ([one, other], newest) = (OTHERS, ENGINE_2 | ENGINE_3 | ENGINE_4);
-    let switches = || {
-        scene.eventually(5 * UPGRADE_CHECK_INTERVAL, || scene.replica.switched_version().is_some())
-    };
-    scene.peer_behaviour().features.insert(one, newest);
+    let [one, other] = OTHERS;
+    let has = |version| scene.replica.switched_version() == version;
+    let switches = || scene.eventually(5 * UPGRADE_CHECK_INTERVAL, || has(6));
+    scene.peer_behaviour().features.insert(one, ENGINE_6);
     scene.lead();
+    assert!(scene.eventually(SOON, || has(5)), "every supported release has it");
     assert!(!switches(), "nobody knows what the other knows");
-    scene.peer_behaviour().features.insert(other, ENGINE_2 | ENGINE_3);
-    assert!(!switches(), "it is of an older build");
-    scene.peer_behaviour().features.insert(other, newest);
-    assert!(
-        scene.eventually(SOON, || scene.replica.switched_version() == Some(4)),
-        "it was upgraded"
-    );
+    scene.peer_behaviour().features.insert(other, ENGINE_5);
+    assert!(!switches() && !scene.replica.accepts_version(6), "it is of the previous release");
+    scene.peer_behaviour().features.insert(other, ENGINE_6);
+    assert!(scene.eventually(SOON, || has(6)), "it was upgraded");
     scene.peer_behaviour().features.clear();
-    assert!(scene.replica.accepts_version(4), "nobody needs to say it again");
-    let has_fifth = || scene.replica.switched_version() == Some(5);
-    scene.peer_behaviour().features = [(one, newest | ENGINE_5), (other, newest)].into();
-    assert!(
-        !scene.eventually(5 * UPGRADE_CHECK_INTERVAL, has_fifth)
-            && !scene.replica.accepts_version(5)
-    );
-    scene.peer_behaviour().features.insert(other, newest | ENGINE_5);
-    assert!(scene.eventually(SOON, has_fifth) && scene.replica.accepts_version(5));
-    let (fifth, sixth) = (newest | ENGINE_5, newest | ENGINE_5 | ENGINE_6);
-    let has_sixth = || scene.replica.switched_version() == Some(6);
-    scene.peer_behaviour().features = [(one, sixth), (other, fifth)].into();
-    assert!(
-        !scene.eventually(5 * UPGRADE_CHECK_INTERVAL, has_sixth)
-            && !scene.replica.accepts_version(6)
-    );
-    scene.peer_behaviour().features.insert(other, sixth);
-    assert!(scene.eventually(SOON, has_sixth) && scene.replica.accepts_version(6));
+    assert!(scene.replica.accepts_version(6), "nobody needs to say it again");
 }
 
 /// Other shards switch engine version when the first shard has. Checking their own members would
@@ -552,19 +474,15 @@ fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
 #[test]
 fn other_shards_switch_after_the_first_whatever_their_members_say() {
     let scene = Scenario::of(ShardId(1), true, |log| log);
-    scene.peer_behaviour().features =
-        OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3 | ENGINE_4)).into();
+    let has = |version| scene.replica.switched_version() == version;
+    scene.peer_behaviour().features = OTHERS.map(|node| (node, ENGINE_6)).into();
     scene.lead();
-    assert!(
-        !scene
-            .eventually(5 * UPGRADE_CHECK_INTERVAL, || scene.replica.switched_version().is_some())
-    );
+    assert!(scene.eventually(SOON, || has(5)));
+    assert!(!scene.eventually(5 * UPGRADE_CHECK_INTERVAL, || has(6)));
     scene.peer_behaviour().features.clear();
     scene.peer_behaviour().gone.insert(OTHERS[1]);
-    for version in [4, 5] {
-        scene.replica.record_cluster_version(version);
-        assert!(scene.eventually(SOON, || scene.replica.switched_version() == Some(version)));
-    }
+    scene.replica.record_cluster_version(6);
+    assert!(scene.eventually(SOON, || has(6)));
 }
 
 /// A leader proposes a joining node's promotion to voter and dies, and its successor drops that

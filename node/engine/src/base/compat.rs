@@ -1,4 +1,4 @@
-//! Compatibility with older builds: the engine versions, and which of them governs an operation.
+//! The engine versions, and which of them governs an operation.
 //!
 //! Code that differs between versions names a [`Rule`](cairn_protocol::compat::Rule):
 //!
@@ -8,6 +8,8 @@
 //!
 //! The two differ for a version 4 entry that precedes the upgrade, so replacing one with the other
 //! changes how existing logs replay.
+
+pub use cairn_protocol::compat::ENGINE_VERSION_OLDEST;
 
 /// The newest version this build supports. Each entry names the version it requires
 /// ([`EntryHeader::engine_version`](cairn_protocol::op::EntryHeader)).
@@ -26,5 +28,5 @@ pub const ENGINE_V5: u16 = 5;
 /// earlier ones.
 pub const ENGINE_V6: u16 = 6;
 
-/// The version of entries that use no newer feature, so that older builds can apply them.
-pub const ENGINE_VERSION_BASE: u16 = 1;
+/// The version of a pool that has applied no entry.
+pub(crate) const ENGINE_VERSION_BASE: u16 = 1;

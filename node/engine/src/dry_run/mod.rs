@@ -29,7 +29,6 @@ use script_calls::CallDispatcher;
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{database, fuel};
@@ -47,9 +46,6 @@ use crate::keyspace::dedup::SavedOutcome;
 
 /// Maximum size of a script's operations.
 const OPERATIONS_BYTES_MAX: usize = 1 << 30;
-/// Maximum size of a script's operations while any member runs an older build, which needs each
-/// entry to fit in one message.
-const LEGACY_OPERATIONS_BYTES_MAX: usize = 8 << 20;
 
 /// Records the operations of a script, or of a transaction that contains scripts.
 #[derive(Debug)]
@@ -63,8 +59,6 @@ pub struct DryRun {
     /// Number of reads so far. They are seeded separately, since they are not replayed.
     reads: u64,
     ops: Vec<u8>,
-    /// Size limit for `ops`.
-    max_bytes: usize,
     /// The engine version that all replicas support.
     engine_version: u16,
     effects: Effects,
@@ -83,10 +77,6 @@ impl DryRun {
             rng: SeededRng::new(at.seed),
             reads: 0,
             ops: Vec::new(),
-            max_bytes: match Rule::LargeOps.is_in(engine_version) {
-                true => OPERATIONS_BYTES_MAX,
-                false => LEGACY_OPERATIONS_BYTES_MAX,
-            },
             engine_version,
             effects: Effects::default(),
             is_final: true,
@@ -195,8 +185,8 @@ impl DryRun {
         let start = self.ops.len();
         let len_bytes = start + argv.total_bytes();
         fuel::check_size(len_bytes);
-        if len_bytes > self.max_bytes {
-            let (len_bytes, max_bytes) = (len_bytes as u64, self.max_bytes as u64);
+        if len_bytes > OPERATIONS_BYTES_MAX {
+            let (len_bytes, max_bytes) = (len_bytes as u64, OPERATIONS_BYTES_MAX as u64);
             let source = StoreError::TooLong { what: "what a script writes", len_bytes, max_bytes };
             return Err(Fatal { command: spec.name, source });
         }

@@ -219,9 +219,7 @@ impl CallDispatcher<'_> {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        if spec.may_replicate()
-            && spec.engine_version_in(self.db.0, argv) > self.rights.engine_version
-        {
+        if spec.may_replicate() && spec.engine_version > self.rights.engine_version {
             return Err(WireError::NotUpgraded(spec.name));
         }
         Ok(spec)

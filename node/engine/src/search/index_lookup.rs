@@ -1,8 +1,8 @@
 //! Index surveys, which ask a shard what an index name resolves to and which units the shard owns.
 //! One is sent before and after each definition change.
 
+use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::{Cause, WireError};
 
 use super::distributed::decode_shard_reply;
 use super::part::{IndexInfo, ResultBody, ShardRequest, ShardResult, encode};
@@ -11,16 +11,14 @@ use crate::index::catalogue;
 use crate::keyspace::ReadContext;
 use crate::keyspace::ownership::own_units;
 
-/// Sent in place of the command name to mark a `_search` request as a survey. Builds before engine
-/// version 4 answer it as FT.INFO.
+/// Sent in place of the command name to mark a `_search` request as a survey.
 pub(super) const SURVEY: &[u8] = b"_survey";
 
 /// A shard's response to a survey.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexSurvey {
-    /// The ranges of the database's units that the shard owns. `None` if it owns some, but runs an
-    /// older build that does not report which.
-    pub(super) units: Option<Vec<(u16, u16)>>,
+    /// The ranges of the database's units that the shard owns.
+    pub(super) units: Vec<(u16, u16)>,
     pub(super) meaning: Option<ResolvedIndex>,
     is_filling: bool,
 }
@@ -42,10 +40,10 @@ impl IndexSurvey {
         words.map(<[u8]>::to_vec).into()
     }
 
-    /// Parses a shard's reply. Returns `None` for any error other than an unknown index.
+    /// Parses a shard's reply. Returns `None` for an error.
     pub fn read(reply: &[u8]) -> Option<IndexSurvey> {
         if reply.starts_with(b"-") {
-            return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(IndexSurvey::default);
+            return None;
         }
         let (ShardResult { units, definition: encoded, body }, mut survey) =
             (decode_shard_reply(reply)?, IndexSurvey::default());
@@ -53,12 +51,12 @@ impl IndexSurvey {
             (survey.meaning, survey.is_filling) =
                 (Some(ResolvedIndex { index, encoded }), state.is_backfilling());
         }
-        Some(IndexSurvey { units: Some(units), ..survey })
+        Some(IndexSurvey { units, ..survey })
     }
 
     /// Whether the shard serves any keys of the database. If not, its definitions are ignored.
     pub fn has_keys(&self) -> bool {
-        self.units.as_ref().is_none_or(|units| !units.is_empty())
+        !self.units.is_empty()
     }
 
     /// Whether the index is still backfilling.

@@ -115,22 +115,21 @@ impl Redefinition {
         replies: &[(ShardId, Vec<u8>)],
         givers: &BTreeSet<ShardId>,
     ) -> RedefinitionStep {
-        let (mut holders, mut units) = (Vec::<Holder>::new(), Some(Vec::new()));
+        let (mut holders, mut units) = (Vec::<Holder>::new(), Vec::new());
         for (shard, reply) in replies {
             let Some(survey) = IndexSurvey::read(reply) else {
                 return RedefinitionStep::Done(reply.clone());
             };
             if survey.has_keys() {
                 holders.push((*shard, survey.meaning));
-                units = units.zip(survey.units).map(|(all, own)| [all, own].concat());
+                units.extend(survey.units);
             }
         }
-        self.is_on_one_shard =
-            units.as_ref().map_or(self.db != 0, |units| is_whole_database(self.db, units));
+        self.is_on_one_shard = is_whole_database(self.db, &units);
         if let Some(reply) = self.reply.take_if(|_| self.is_on_one_shard) {
             return RedefinitionStep::Done(reply);
         }
-        if holders.is_empty() || units.is_some_and(|units| !covers_database(self.db, units)) {
+        if holders.is_empty() || !covers_database(self.db, units) {
             return RedefinitionStep::Wait;
         }
         let by_alias = matches!(

@@ -138,15 +138,10 @@ struct Migration {
     to: Replica,
     run: UnitRange,
     sent: Option<Pin>,
-    accepts_patches: bool,
     ops: Vec<Vec<u8>>,
 }
 
 impl MigrationSink for Migration {
-    fn accepts_patches(&self) -> bool {
-        self.accepts_patches
-    }
-
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
@@ -165,7 +160,7 @@ impl Migration {
         to.engine.start_without_units();
         to.propose(|out| encode_units(out, UnitsChange::BeginImport(ATTEMPT), run, 0), 0);
         to.checkpoint();
-        Migration { from, to, run, sent: None, accepts_patches: true, ops: Vec::new() }
+        Migration { from, to, run, sent: None, ops: Vec::new() }
     }
 
     /// Returns the operations of the next pass.
@@ -394,15 +389,5 @@ fn misplaced_and_truncated_patches_are_rejected() {
         it.import(op).unwrap();
         assert!(it.import(op).is_err(), "repeated");
     }
-    it.assert_large_values_are_equal();
-}
-
-#[test]
-fn older_builds_receive_whole_values() {
-    let mut it = Migration { accepts_patches: false, ..Migration::begin(Db(0)) };
-    grow(&mut it.from, &mut Rng(1), "list", 400);
-    let ops = it.encode();
-    assert!(ops.len() == 1 && !is_patch(&ops[0]));
-    it.import(&ops[0]).unwrap();
     it.assert_large_values_are_equal();
 }

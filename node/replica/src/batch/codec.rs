@@ -14,7 +14,7 @@ use cairn_engine::{Effects, Engine, Fatal, OpEnv, Touch, Transaction, is_amplify
 use cairn_host::buffer_budget::{BUFFERS, SMALL_BYTES};
 use cairn_host::clock;
 use cairn_protocol::cluster::forward::{
-    ELSEWHERE, ForwardedCommands, NUMBERED, READ_KEYS, TIMED, UNLOGGED, WATCH_ABORTED,
+    ELSEWHERE, ForwardedCommands, READ_KEYS, TIMED, UNLOGGED, WATCH_ABORTED,
 };
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
@@ -204,14 +204,12 @@ impl Batch {
         self.logs_reads |= is_read;
         self.wide |= is_amplifying(&op);
         self.scripts |= holds_scripts(&op);
-        self.preferred_version = self.preferred_version.max(spec.extended_in_version);
-        self.engine_version = self.engine_version.max(op.engine_version());
+        self.engine_version = self.engine_version.max(spec.engine_version);
         if op.command == CommandId::InternalExec {
             let parts = Transaction::new(&op, &OpEnv { now_ms: 0, seed: 0 }).map_err(unreadable)?;
             for (part, _) in parts {
                 let spec = part.command.spec();
-                self.engine_version = self.engine_version.max(part.engine_version());
-                self.preferred_version = self.preferred_version.max(spec.extended_in_version);
+                self.engine_version = self.engine_version.max(spec.engine_version);
                 self.commands.push(spec);
                 self.inner_count += 1;
             }
@@ -326,13 +324,8 @@ impl Batch {
     }
 
     /// Builds the answer to a completed forwarded batch. Its deferred reads count as pinned since
-    /// `now`. `may_number` returns whether the sender understands the list of misrouted steps.
-    pub fn answer(
-        &mut self,
-        alone: bool,
-        may_number: impl FnOnce() -> bool,
-        now: Instant,
-    ) -> Answer {
+    /// `now`.
+    pub fn answer(&mut self, alone: bool, now: Instant) -> Answer {
         let (mut count, ends, deferred) =
             (self.commands.len(), self.take_parts(), self.take_deferred());
         let mut parts = VecDeque::new();
@@ -345,16 +338,11 @@ impl Batch {
             flags |= READ_KEYS;
             parts.push_back(Part::Ready(report.into()));
         }
-        if let Misrouted::Steps(steps) = &self.misrouted
-            && !steps.is_empty()
-        {
+        if let steps @ [_, ..] = &self.misrouted.0[..] {
             flags |= ELSEWHERE;
-            if may_number() {
-                flags |= NUMBERED;
-                let numbers = std::iter::once(steps.len() as u32).chain(steps.iter().copied());
-                let head: Vec<u8> = numbers.flat_map(u32::to_le_bytes).collect();
-                parts.push_back(Part::Ready(head.into()));
-            }
+            let numbers = std::iter::once(steps.len() as u32).chain(steps.iter().copied());
+            let head: Vec<u8> = numbers.flat_map(u32::to_le_bytes).collect();
+            parts.push_back(Part::Ready(head.into()));
         }
         if let Some(ends) = &ends {
             let mut head = (ends.len() as u32).to_le_bytes().to_vec();
@@ -389,10 +377,10 @@ impl Batch {
             hook.take_report(read_keys);
         }
         if flags & ELSEWHERE != 0 {
-            self.misrouted = match flags & NUMBERED {
-                0 => Misrouted::ByReply,
-                _ => Misrouted::Steps(take_list(&mut rest)?),
-            };
+            if flags & ELSEWHERE != ELSEWHERE {
+                return Err(unreadable("the misrouted commands are not listed"));
+            }
+            self.misrouted = Misrouted(take_list(&mut rest)?);
         }
         if flags & WATCH_ABORTED != 0 {
             self.abort();
@@ -511,21 +499,16 @@ mod tests {
     fn misrouted_steps_are_identified_by_index_not_reply_text() {
         let text = b"-ELSEWHERE another shard has this key\r\n";
         let replies = [&text[..], text, b":1\r\n"].concat();
-        let ends = [text.len(), 2 * text.len(), replies.len()];
-        for (may_number, wanted) in [(true, [false, true, false]), (false, [true, true, false])] {
-            let misrouted = Misrouted::Steps(vec![1]);
-            let mut there = Batch { replies: replies.clone(), misrouted, ..Batch::default() };
-            let Answer { flags, mut parts, .. } =
-                there.answer(false, || may_number, Instant::from_nanos(1));
-            let mut asked = Batch::default();
-            let payload = split_ready(&mut parts, usize::MAX);
-            asked.take_answer(flags, &payload).expect("it reads back");
-            let misrouted = asked.take_misrouted().expect("one is");
-            assert_eq!(misrouted.marks(&replies, &ends), wanted);
-            let mut told = Vec::new();
-            asked.take_replies(&mut told);
-            assert_eq!(told, replies);
-        }
+        let misrouted = Misrouted(vec![1]);
+        let mut there = Batch { replies: replies.clone(), misrouted, ..Batch::default() };
+        let Answer { flags, mut parts, .. } = there.answer(false, Instant::from_nanos(1));
+        assert_eq!(flags, 4 | 8, "release 0.1.0 reads both");
+        let mut asked = Batch::default();
+        asked.take_answer(flags, &split_ready(&mut parts, usize::MAX)).expect("it reads back");
+        assert_eq!(asked.take_misrouted().expect("one is").marks(3), [false, true, false]);
+        let mut told = Vec::new();
+        asked.take_replies(&mut told);
+        assert_eq!(told, replies);
     }
 
     #[test]
@@ -547,7 +530,7 @@ mod tests {
             replies: b"+OK\r\n:1\r\n".to_vec(),
             ..Batch::default()
         };
-        let Answer { flags, mut parts, .. } = there.answer(true, || true, Instant::from_nanos(1));
+        let Answer { flags, mut parts, .. } = there.answer(true, Instant::from_nanos(1));
         let payload = split_ready(&mut parts, usize::MAX);
         asked.take_answer(flags, &payload).expect("it reads back");
         assert_eq!(asked.take_parts(), Some(vec![5, 9]));

@@ -429,9 +429,7 @@ impl Batch {
                 made.write_count += 1;
                 for part in operations(body).flatten() {
                     made.inner_count += 1;
-                    needed = needed.max(part.engine_version());
-                    self.preferred_version =
-                        self.preferred_version.max(part.command.spec().extended_in_version);
+                    needed = needed.max(part.command.spec().engine_version);
                 }
             }
             let len = (made.writes.len() - from) as u32;

@@ -53,7 +53,6 @@ impl Batch {
     pub fn merge(&mut self, member: &Batch) {
         (self.proto, self.engine_version) = (member.proto, member.engine_version);
         self.origin = MERGED_SESSION;
-        self.preferred_version = self.preferred_version.max(member.preferred_version);
         self.write_count += member.write_count;
         self.writes.extend_from_slice(&member.writes);
         self.steps.extend_from_slice(&member.steps);
@@ -69,7 +68,7 @@ impl Batch {
     }
 
     /// Whether a merged batch was not executed, for a reason that may concern only some members: a
-    /// lock, which an older leader reports in other words, or the recall of a rejected retry.
+    /// lock, which a leader of release 0.1.0 reports in other words, or the recall of a rejected retry.
     pub fn must_separate(&self) -> bool {
         if !self.replies.starts_with(b"-") {
             return false;
@@ -91,13 +90,8 @@ impl Batch {
         for mut member in members {
             let (member, mut len) = (&mut *member, 0);
             let steps = first..first + member.steps.len() as u32;
-            member.misrouted = match &self.misrouted {
-                Misrouted::ByReply => Misrouted::ByReply,
-                Misrouted::Steps(all) => {
-                    let own = all.iter().filter(|step| steps.contains(step));
-                    Misrouted::Steps(own.map(|step| step - first).collect())
-                }
-            };
+            let own = self.misrouted.0.iter().filter(|step| steps.contains(step));
+            member.misrouted = Misrouted(own.map(|step| step - first).collect());
             for spec in &member.commands {
                 if let Some(code) = error_code(&replies[len..])
                     && let Some(at) =
@@ -173,7 +167,7 @@ mod tests {
         assert_eq!(first.replies, b"+OK\r\n:1\r\n");
         assert_eq!(second.replies, b"-WRONGTYPE no\r\n-ELSEWHERE no\r\n");
         assert_eq!((first.failed.len(), second.failed.len()), (0, 1));
-        assert_eq!((first.is_misrouted(), &second.misrouted), (false, &Misrouted::Steps(vec![1])));
+        assert_eq!((first.is_misrouted(), &second.misrouted), (false, &Misrouted(vec![1])));
     }
 
     #[test]

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 
 use cairn_engine::{Estimate, StagedOps, encode_staged_ref, staged_by};
 use cairn_protocol::cluster::forward::ForwardedCommands;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::once::SenderKind;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::slot::slot_of;
@@ -40,7 +39,6 @@ impl Batch {
     pub fn set_staged(&mut self, id: u64) {
         self.staged = Some(StagedOps { id, len_bytes: self.writes.len() as u64 });
         self.wide = true;
-        self.engine_version = self.engine_version.max(Rule::LargeOps.since());
     }
 
     /// Whether it had a dry run, so that only this node knows its operations.

@@ -11,31 +11,17 @@ use super::{Batch, Misrouted, Source, split_off};
 use crate::pinned_read::PinnedRead;
 
 impl Misrouted {
-    /// Returns whether each step was misrouted. `ends` holds the end offsets in `replies`.
-    pub fn marks(&self, replies: &[u8], ends: &[usize]) -> Vec<bool> {
-        match self {
-            Misrouted::Steps(steps) => {
-                let mut marked = vec![false; ends.len()];
-                for step in steps {
-                    if let Some(marked) = marked.get_mut(*step as usize) {
-                        *marked = true;
-                    }
-                }
-                marked
-            }
-            Misrouted::ByReply => {
-                let starts = std::iter::once(&0).chain(ends);
-                starts
-                    .zip(ends)
-                    .map(|(from, to)| &replies[*from..*to] == LEGACY_ELSEWHERE_REPLY)
-                    .collect()
+    /// Returns whether each of `count` steps was misrouted.
+    pub fn marks(&self, count: usize) -> Vec<bool> {
+        let mut marked = vec![false; count];
+        for step in &self.0 {
+            if let Some(marked) = marked.get_mut(*step as usize) {
+                *marked = true;
             }
         }
+        marked
     }
 }
-
-/// The reply by which older builds mark a misrouted command.
-const LEGACY_ELSEWHERE_REPLY: &[u8] = b"-ELSEWHERE another shard has this key\r\n";
 
 /// A command extracted from a batch, for resending to another shard.
 #[derive(Clone, Debug)]
@@ -157,7 +143,7 @@ impl Batch {
     pub fn fail_as_misrouted(&mut self) {
         self.fail(&WireError::WrongShard.text());
         let commands = (0..).zip(&self.steps).filter(|(_, step)| step.source != Source::Raw);
-        self.misrouted = Misrouted::Steps(commands.map(|(at, _)| at).collect());
+        self.misrouted = Misrouted(commands.map(|(at, _)| at).collect());
     }
 
     /// Takes the misrouted steps, if any.

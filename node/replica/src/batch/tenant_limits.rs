@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cairn_engine::{CommandLimits, ENGINE_V4, Engine, Risk, can_speculate};
+use cairn_engine::{CommandLimits, Engine, Risk, can_speculate};
 use cairn_host::clock;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
@@ -81,9 +81,7 @@ impl Batch {
     /// Like [`Self::track_database`], for a transaction.
     #[inline]
     pub(super) fn track_transaction(&mut self, body: &[u8]) {
-        if (self.engine_version >= ENGINE_V4 || self.scripts)
-            && let Some(family) = tenant_in(body)
-        {
+        if let Some(family) = tenant_in(body) {
             self.track_tenant(family);
         }
     }

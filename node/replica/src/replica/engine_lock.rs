@@ -55,11 +55,6 @@ impl EngineLock {
         }
     }
 
-    /// Like [`Self::read_data`], for a caller that may already hold a read guard.
-    pub(super) fn read_recursive(&self) -> DataGuard<'_> {
-        self.await_data(&|| self.lock.try_read_recursive_for(POLL_INTERVAL))
-    }
-
     /// Waits for the engine or a read snapshot. Polls rather than blocks, because the writer that
     /// holds the lock may publish a read snapshot at any time.
     fn await_data<'g>(

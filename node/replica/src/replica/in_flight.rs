@@ -5,7 +5,7 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_engine::{ENGINE_VERSION_BASE, StagedOps};
+use cairn_engine::{ENGINE_VERSION_OLDEST, StagedOps};
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::EntryHeader;
@@ -58,7 +58,7 @@ impl InFlight {
     /// Creates an entry of these submissions, with defaults for the rest.
     pub(super) fn new(now_ms: u64, seed: u64, submissions: Vec<Arc<Submission>>) -> InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
-        let engine_version = needed.fold(ENGINE_VERSION_BASE, u16::max);
+        let engine_version = needed.fold(ENGINE_VERSION_OLDEST, u16::max);
         let projected = ProjectedUsage::default();
         let (may_take_long, staged, evicts_afterwards) = (false, None, false);
         InFlight {

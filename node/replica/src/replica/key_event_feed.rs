@@ -141,8 +141,8 @@ fn encode(record: &EventRecord, out: &mut Vec<u8>) {
             (FeedItemKind::Event(db.0), name.as_bytes(), &**key)
         }
         EventPayload::Changed { db, key, origin } => {
-            db_bytes = db.map(|db| db.0.to_le_bytes());
-            (FeedItemKind::Changed(*origin), &**key, db_bytes.as_slice().as_flattened())
+            db_bytes = db.0.to_le_bytes();
+            (FeedItemKind::Changed(*origin), &**key, &db_bytes[..])
         }
         EventPayload::AllChanged(db) => {
             (FeedItemKind::AllChanged(db.map(|db| db.0)), &[][..], &[][..])
@@ -162,7 +162,7 @@ pub fn decode(item: &FeedItem<'_>) -> EventRecord {
             EventPayload::Event { name, db: Db(db), key: item.rest.into() }
         }
         FeedItemKind::Changed(origin) => {
-            let db = item.rest.first_chunk().map(|bytes| Db(u64::from_le_bytes(*bytes)));
+            let db = Db(item.rest.first_chunk().copied().map_or(0, u64::from_le_bytes));
             EventPayload::Changed { db, key: item.name.into(), origin }
         }
         FeedItemKind::AllChanged(db) => EventPayload::AllChanged(db.map(Db)),
@@ -322,7 +322,7 @@ mod tests {
     const CLASSES: EventClasses = EventClasses::CHANGES;
 
     fn changed(index: u64, key: &[u8]) -> EventRecord {
-        let what = EventPayload::Changed { db: Some(Db(3)), key: key.into(), origin: 0 };
+        let what = EventPayload::Changed { db: Db(3), key: key.into(), origin: 0 };
         EventRecord { index: LogIndex(index), class: CLASSES, what }
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::sync::{Arc, Weak};
 
 use cairn_config::Reads;
-use cairn_engine::{ENGINE_VERSION_BASE, Engine};
+use cairn_engine::{ENGINE_VERSION_OLDEST, Engine};
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_raft::append_pacing::Pacing;
@@ -217,8 +217,8 @@ impl Replica {
             follower_reads: FollowerReads::new(shard, &executor),
             backups: Backups::new(&executor),
             backup_pause_end: Default::default(),
-            common_version: AtomicU16::new(ENGINE_VERSION_BASE),
-            cluster_version: AtomicU16::new(0),
+            switched_version: AtomicU16::new(0),
+            cluster_version: AtomicU16::new(ENGINE_VERSION_OLDEST),
             has_large_entry: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
             paging: Default::default(),

@@ -62,9 +62,10 @@ impl DeliveryAttempt {
         let (mut ops, is_first) = (Vec::new(), keys == AttemptScope::AllAtFirst);
         let is_shared = waiters.is_shared();
         if is_shared {
-            let kept = waiters
-                .received(&waiter)
-                .map(|received| ResultRetention { proto: waiter.proto(), received });
+            let kept = Some(ResultRetention {
+                proto: waiter.proto(),
+                received: waiters.received(&waiter),
+            });
             DeliveryHeader { to: waiter.id(), is_first, kept }.encode(&mut ops);
         }
         match keys {
@@ -143,8 +144,7 @@ pub struct DeliveryHeader {
     pub to: Recipient,
     /// See [`DeliveryAttempt::is_first`].
     pub is_first: bool,
-    /// How to retain the result. `None` if the client's node runs a build that reads it from its
-    /// own replica.
+    /// How to retain the result. `None` only in the logs of early releases.
     pub kept: Option<ResultRetention>,
 }
 
@@ -165,8 +165,7 @@ const RESP3: u8 = 2;
 
 impl DeliveryHeader {
     /// Appends the header, encoded as an ECHO operation. This is unambiguous, because a client's
-    /// ECHO is never logged. An older build can still decode it, and only produces an error that is
-    /// discarded.
+    /// ECHO is never logged.
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut bytes = [0; EXTENDED_HEADER_BYTES];
         bytes[..8].copy_from_slice(&self.to.node.0.to_le_bytes());

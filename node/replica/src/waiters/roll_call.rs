@@ -42,10 +42,9 @@ impl Waiters {
     ) -> bool {
         let mut are_present = true;
         for DeliveryAttempt { waiter, .. } in attempts {
-            // XREAD takes nothing, and a node that reads its own log has no long poll.
+            // XREAD takes nothing.
             if let Some(node) = wait_queue.nodes.get_mut(&waiter.who.node)
                 && (node.answered <= since || now - node.answered > timeout)
-                && !waiter.reads_log
                 && waiter.decoded_op().command != CommandId::XRead
             {
                 (node.is_called, are_present) = (true, false);

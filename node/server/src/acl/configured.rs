@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_acl::metadata::PasswordSource;
 use cairn_acl::user::{DEFAULT, User};
 use cairn_config::Settings;
+use cairn_host::entropy;
 use cairn_replica::recovery::RESTORED;
 
 use super::config_history::{ABSENT, History, Ledger, PASSWORD, Source, Version, digest};
@@ -20,19 +21,12 @@ pub(super) struct Configured<'a> {
     settings: &'a Settings,
     users: BTreeMap<String, &'a User>,
     is_standalone: bool,
-    /// Generates the id of a new user.
-    new_id: fn() -> u64,
 }
 
 impl<'a> Configured<'a> {
-    pub fn new(
-        settings: &'a Settings,
-        users: &'a [User],
-        is_standalone: bool,
-        new_id: fn() -> u64,
-    ) -> Configured<'a> {
+    pub fn new(settings: &'a Settings, users: &'a [User], is_standalone: bool) -> Configured<'a> {
         let users = users.iter().map(|it| (String::from_utf8_lossy(it.name()).into_owned(), it));
-        Configured { settings, users: users.collect(), is_standalone, new_id }
+        Configured { settings, users: users.collect(), is_standalone }
     }
 
     /// Returns the items to read: the configured users, those of `history`, the default user and
@@ -225,7 +219,7 @@ impl<'a> Configured<'a> {
             stored if name == DEFAULT => self.default_user(stored, line, is_command),
             Some(stored) if stored.tenant().is_some() => return,
             Some(stored) => line.map(|user| user.with_id(stored.metadata().id)),
-            None => line.map(|user| user.with_id((self.new_id)())),
+            None => line.map(|user| user.with_id(entropy::random_u64())),
         };
         draft.set(name, user);
     }

@@ -44,7 +44,7 @@ pub enum UserSyncState {
 
 /// Timeout for a query to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a follower that has caught up keeps asking. An older leader may never answer.
+/// How long a follower that has caught up keeps asking.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between the errors of a member that refuses all clients.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -187,7 +187,7 @@ async fn advance(shared: &Shared, stats: &Stats, wanted: UserSyncState) -> Resul
 }
 
 /// Checks that no other node has a password if this new node has none. That password may not be
-/// stored yet: the cluster is new, or those nodes run an older build.
+/// stored yet: the cluster is new, or those nodes run release 0.1.0.
 async fn check_peers(shared: &Shared) -> Result<(), String> {
     let preview = Preview::new(shared, configured(shared));
     let allows_open = preview.has_history || shared.config.get().allows_unauthenticated;

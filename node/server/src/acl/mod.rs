@@ -31,14 +31,12 @@ use cairn_config::{AuthClients, Settings};
 use cairn_engine::database_names;
 use cairn_engine::system_records::count_users;
 use cairn_host::backoff::Backoff;
+use cairn_host::clock;
 use cairn_host::metrics::ThreadMetrics as Stats;
-use cairn_host::{clock, entropy};
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
-use cairn_replica::batch::Batch;
 use cairn_replica::replica::Replica;
 use cairn_store::{Db, View};
 use parking_lot::{Mutex, RwLock};
@@ -51,9 +49,6 @@ use super::Shared;
 
 /// Up to this many users are all reloaded after each change. Beyond that, each is read on demand.
 const IN_MEMORY_MAX: u64 = 1000;
-/// Replaces `IN_MEMORY_MAX` while a member runs an older build. A snapshot rollback then reverts
-/// the users too, and this node restores them from memory.
-const IN_MEMORY_MAX_MIXED_VERSIONS: u64 = 100_000;
 /// Capacity of the parsed-user cache, which is cleared when full.
 const PARSED_MAX: usize = 20_000;
 /// How long a node waits to see a committed change.
@@ -79,8 +74,6 @@ pub struct Acl {
     parsed: Mutex<HashMap<Vec<u8>, CachedUser>>,
     /// How current this view is.
     sync_state: watch::Sender<UserSyncState>,
-    /// The highest change count seen in the local replica.
-    own_changes: AtomicU64,
     /// Incremented on each change, so that sessions reload their user.
     version: AtomicU64,
     /// The implicit default user, and the `requirepass` it was built from.
@@ -199,21 +192,6 @@ impl Acl {
         rules
     }
 
-    /// Adds operations that restore the known users if a snapshot rollback reverted them, which can
-    /// happen while the cluster has an older member. Returns whether it added any.
-    pub fn restore_after_rollback(&self, view: View<'_>, batch: &mut Batch) -> bool {
-        let known = self.kept.read();
-        // Compare with the local count: changes learned from the leader may still be replicating.
-        let is_older = stored_users::changes(view) < self.own_changes.load(Ordering::Relaxed);
-        let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
-        stored_users::push_restore(
-            batch,
-            (rules, known.changes),
-            &stored_users::read(view).rules.unwrap_or_default(),
-        );
-        true
-    }
-
     /// Returns the users' change count, as known to this node.
     pub fn changes(&self) -> u64 {
         self.kept.read().changes
@@ -251,30 +229,19 @@ impl Acl {
     }
 }
 
-/// Returns the generator of new users' ids. They are 0 until all members support them: the id is part
-/// of the dedup key, so a node that ignores it would execute a retried `CAIRN.ONCE` again.
-fn id_generator(shared: &Shared) -> fn() -> u64 {
-    if shared.first_replica().supports(Rule::UserIds) { entropy::random_u64 } else { || 0 }
-}
-
 /// Reloads the users if they changed, and closes connections that are no longer permitted.
 pub fn refresh_users(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
     shared.shard_manager.set_has_password(!shared.config.get().requirepass.is_empty());
-    let limit = match first.supports(Rule::RollbackKeepsUsers) {
-        true => IN_MEMORY_MAX,
-        false => IN_MEMORY_MAX_MIXED_VERSIONS,
-    };
     let found = {
         let engine = first.read_data();
         let view = engine.store().view();
         let found = stored_users::changes(view);
-        shared.acl.own_changes.fetch_max(found, Ordering::Relaxed);
         if found <= known {
             return;
         }
-        if count_users(&view) > limit {
+        if count_users(&view) > IN_MEMORY_MAX {
             Users { rules: None, changes: found }
         } else {
             stored_users::read(view)

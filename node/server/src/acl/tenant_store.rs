@@ -13,6 +13,7 @@ use cairn_acl::stored_users::{self, DELETIONS};
 use cairn_acl::tenant::{Tenant, is_tenant};
 use cairn_acl::user::{DEFAULT, User};
 use cairn_cluster::routing::multi_shard::Fanout;
+use cairn_host::entropy;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{WireError, database_name};
@@ -72,7 +73,7 @@ impl UserStore<'_> {
         }
         check_new_tenant(&settings, &found.default_user(&settings))?;
         let tenant = Tenant { db: self.put_family(name, rules).await?, ..tenant };
-        let mut user = User::of_tenant(name, tenant).with_id(super::id_generator(self.shared)());
+        let mut user = User::of_tenant(name, tenant).with_id(entropy::random_u64());
         user.renew_password(token, 0);
         if !self.replace_user(name, None, Some(&user)).await? {
             return Err(EXISTS);

@@ -6,14 +6,13 @@ use cairn_acl::metadata::PasswordSource;
 use cairn_acl::stored_users::{self, Rules};
 use cairn_acl::user::{DEFAULT, User, is_about_passwords};
 use cairn_config::Settings;
+use cairn_host::entropy;
 use cairn_protocol::WireError;
-use cairn_protocol::compat::Rule;
-use cairn_protocol::database_name;
 
 use super::config_history::{History, Ledger, PASSWORD, shorten};
 use super::configured::Configured;
+use super::password_check;
 use super::user_store::{Draft, UserStore};
-use super::{id_generator, password_check};
 use crate::Shared;
 
 /// How many differing users a warning names.
@@ -77,8 +76,7 @@ impl UserStore<'_> {
                 }
                 DEFAULT => draft.default_user(&settings),
                 _ => draft.get(name).unwrap_or_else(|| {
-                    User::with_channel_default(all_channels, name)
-                        .with_id(id_generator(self.shared)())
+                    User::with_channel_default(all_channels, name).with_id(entropy::random_u64())
                 }),
             };
             for rule in rules {
@@ -87,7 +85,6 @@ impl UserStore<'_> {
                     WireError::Custom(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
                 })?;
             }
-            check_names(self.shared, &user)?;
             draft.set(name, Some(user));
             Ok(())
         };
@@ -130,7 +127,6 @@ impl UserStore<'_> {
     }
 
     async fn load(&self, users: &[User]) -> Result<(), WireError> {
-        users.iter().try_for_each(|user| check_names(self.shared, user))?;
         self.catch_up(self.read(&[]).await?.changes).await;
         let (settings, stored) = (self.shared.config.get(), self.shared.acl.stored_rules());
         let (names, configured) =
@@ -247,7 +243,7 @@ impl Preview {
 }
 
 fn of_node<'a>(shared: &Shared, settings: &'a Settings, users: &'a [User]) -> Configured<'a> {
-    Configured::new(settings, users, shared.first_replica().is_standalone(), id_generator(shared))
+    Configured::new(settings, users, shared.first_replica().is_standalone())
 }
 
 /// Returns the names of the users that a start may change.
@@ -299,14 +295,4 @@ fn report_differences(shared: &Shared, configured: &Configured<'_>, users: &[Use
             names[..names.len().min(REPORTED_MAX)].join(", ")
         );
     }
-}
-
-/// Rejects rules with database names until all members can parse them.
-fn check_names(shared: &Shared, user: &User) -> Result<(), WireError> {
-    let first = shared.first_replica();
-    user.named_databases().try_for_each(|(name, _)| match database_name::is_basic_name(name) {
-        _ if !first.supports(Rule::DatabaseNames) => Err(database_name::NOT_UPGRADED),
-        false if !first.supports(Rule::ExtendedNames) => Err(database_name::NAME_TOO_NEW),
-        _ => Ok(()),
-    })
 }

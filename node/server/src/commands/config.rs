@@ -7,11 +7,10 @@ use cairn_acl::stored_users::Rules;
 use cairn_acl::tenant::{Tenant, is_tenant};
 use cairn_acl::user::{DEFAULT, User};
 use cairn_config::{MIN_MEMORY_BYTES, SetError, Settings, TlsSettings};
-use cairn_engine::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind};
+use cairn_engine::{LIMITS, Limit, LimitKind};
 use cairn_host::buffer_budget::BUFFERS;
 use cairn_host::{clock, host};
 use cairn_protocol::WireError;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::glob;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::number::{parse_bytes, parse_i64};
@@ -128,12 +127,6 @@ pub(super) fn set(
                 }
             }
             Some((number, limit)) => {
-                let is_known = number < FIRST_LATE_LIMIT
-                    || cx.shared.first_replica().read_data().store().supports(Rule::SharedSettings);
-                if !is_known {
-                    let reason = "all nodes of the cluster must have been upgraded before";
-                    return Err(refused(pair[0], reason.to_owned()));
-                }
                 shared.limits.push((number, limit_value(limit, pair)?));
             }
             None => own.push((pair[0], pair[1])),

@@ -5,7 +5,6 @@ use cairn_host::clock;
 use cairn_host::metrics::Counter;
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::database;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -41,19 +40,8 @@ pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     if argv.len() > 1 {
         return Err(WireError::WrongArity("cairn.once"));
     }
-    check_once_supported(cx.shared)?;
     w.int(cx.shared.first_replica().wall_ms() as i64 * 1000);
     Ok(())
-}
-
-/// Rejects CAIRN.ONCE while some member might be unable to apply an operation with a request id.
-pub(crate) fn check_once_supported(shared: &Shared) -> Result<(), WireError> {
-    let refusal = "NOONCE CAIRN.ONCE can be used once all nodes of the cluster run this version";
-    shared
-        .first_replica()
-        .supports(Rule::Deduplication)
-        .then_some(())
-        .ok_or(WireError::Static(refusal))
 }
 
 /// SELECT index

@@ -34,7 +34,6 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
 pub(super) use self::acl::random_password;
-pub(super) use self::connection::check_once_supported;
 pub(super) use self::debug::PopulateArgs;
 pub(super) use self::migrate::MigrateArgs;
 pub(super) use self::persistence::Save;

@@ -39,7 +39,9 @@ impl<'a> Admission<'a> {
             return Err(WireError::NoAuth);
         }
         let db = self.caller.session.db_of_command();
-        self.check_version(spec, db, argv)?;
+        if !self.caller.thread.shared.first_replica().accepts_version(spec.engine_version) {
+            return Err(WireError::NotUpgraded(spec.name));
+        }
         if self.caller.session.monitoring.is_some() && spec.answered_by != AnsweredBy::Server {
             return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
         }
@@ -53,24 +55,6 @@ impl<'a> Admission<'a> {
             }
         }
         Ok(spec)
-    }
-
-    /// Checks that all cluster members support a command and its database.
-    #[inline(always)]
-    pub(super) fn check_version(
-        self,
-        spec: &'static Spec,
-        db: u64,
-        argv: Argv<'_>,
-    ) -> Result<(), WireError> {
-        let needed = match spec.answered_by {
-            AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
-            _ => spec.engine_version_in(db, argv),
-        };
-        match needed <= 1 || self.caller.thread.shared.first_replica().accepts_version(needed) {
-            true => Ok(()),
-            false => Err(WireError::NotUpgraded(spec.name)),
-        }
     }
 
     /// Checks `user`'s permissions for a command, and records a denial.

@@ -8,7 +8,6 @@ use cairn_cluster::routing::multi_shard::{Fanout, ShardReply};
 use cairn_cluster::routing::shard_client::ShardClient;
 use cairn_cluster::routing::{ShardRoute, session_of};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Writer;
 use cairn_replica::batch::{Batch, Submission};
 
@@ -111,10 +110,7 @@ impl Caller {
 
     /// Whether the client's transactions may span shards.
     pub(super) fn may_span_shards(&self) -> bool {
-        let shared = &self.thread.shared;
-        !self.session.is_direct
-            && shared.shards.is_sharded()
-            && shared.first_replica().supports(Rule::CrossShardTransactions)
+        !self.session.is_direct && self.thread.shared.shards.is_sharded()
     }
 
     /// Returns a multi-shard executor for this session.

@@ -11,7 +11,6 @@ use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{
     AnsweredBy, CommandId, Flags, Spec, databases, is_http, lookup_full, resolve,
 };
-use cairn_protocol::compat::Rule;
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Argv;
 
@@ -160,8 +159,6 @@ impl Connection {
         if self.caller.session.is_restricted
             && let Some(home) = self.caller.session.user.home()
             && let Some(words) = databases::rewrite_for_home(home, spec.id, argv)
-            && (spec.id != CommandId::DbForget
-                || self.caller.thread.shared.first_replica().supports(Rule::KeepDatabaseRules))
         {
             return Err(NextStep::Rewrite(words).into());
         }

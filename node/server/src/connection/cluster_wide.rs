@@ -19,10 +19,7 @@ pub(super) async fn run_operation(
 ) -> Option<MergedReply> {
     let shard_manager = &shared.shard_manager;
     let action = match spec.id {
-        // With an older build in the cluster, each shard is flushed separately.
-        CommandId::FlushAll | CommandId::FlushDb if shard_manager.has_fences() => {
-            flush(spec, db, argv)
-        }
+        CommandId::FlushAll | CommandId::FlushDb => flush(spec, db, argv),
         CommandId::SnapshotCreate => name(argv).map(Action::Create),
         CommandId::SnapshotDrop => name(argv).map(Action::Drop),
         CommandId::SnapshotRollback => rollback(argv),
@@ -69,7 +66,7 @@ fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
     Ok(name.to_vec())
 }
 
-/// Prefixes `ERR` to an error without a code, such as one from an older coordinator.
+/// Prefixes `ERR` to an error without a code.
 fn with_error_code(why: String) -> String {
     let code = why.split(' ').next().unwrap_or_default();
     match !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase()) {

@@ -8,11 +8,8 @@ use cairn_host::clock;
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, databases, resolve};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::database::{self, CLASSIC};
-use cairn_protocol::database_name::{
-    DatabaseName, NAME_TOO_NEW, is_basic_name, is_creatable, placeholder, tenant_in,
-};
+use cairn_protocol::database_name::{DatabaseName, is_creatable, placeholder, tenant_in};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
@@ -195,9 +192,6 @@ impl<'a> NameResolver<'a> {
         if let Some(db) = shared.name_cache.get(Some(tenant), name) {
             return Ok(db);
         }
-        if !shared.first_replica().supports(Rule::TenantDatabases) {
-            return Err(NAME_TOO_NEW);
-        }
         let (asked, lookup) = (clock::now(), NameLookup::in_tenant(tenant, name, allocates));
         let found = self.search_family(lookup).await;
         if let (Err(why), Some(account)) = (&found, self.caller.session.account())
@@ -213,10 +207,6 @@ impl<'a> NameResolver<'a> {
 
     /// Resolves a database name and records the number in the user's rules.
     async fn find_family(&mut self, name: &[u8], allocates: bool) -> NameResolution {
-        let first = self.caller.thread.shared.first_replica();
-        if !is_basic_name(name) && !first.supports(Rule::ExtendedNames) {
-            return Err(NAME_TOO_NEW);
-        }
         let found = match resolve_locally(&self.caller.thread.shared, self.routes, name) {
             None => only(self.fetch_db_numbers(&[(name, allocates)]).await)?,
             known => known,

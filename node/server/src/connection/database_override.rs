@@ -4,7 +4,6 @@
 use cairn_cluster::routing::multi_shard::integer_in;
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::{WireError, database};
@@ -126,9 +125,6 @@ impl<'a> DatabasePrefix<'a> {
         let (spec, db) = (CommandId::DbNumber.spec(), self.caller.session.db);
         let question = [&b"cairn.db"[..], b"number", &words[3]];
         let argv = Argv::from(&question);
-        if let Err(refusal) = Admission::new(self.caller).check_version(spec, db, argv) {
-            return Ok(Err(refusal));
-        }
         let reply = self
             .routes
             .execute_on_owner(
@@ -146,10 +142,7 @@ impl<'a> DatabasePrefix<'a> {
 /// family.
 pub(super) fn confine_to_family(caller: &mut Caller) {
     let db = caller.session.db_of_command();
-    if db < database::CLASSIC
-        && caller.session.user.is_db_restricted()
-        && caller.thread.shared.first_replica().supports(Rule::ExtendedDatabases)
-    {
+    if db < database::CLASSIC && caller.session.user.is_db_restricted() {
         caller.session.selected.get_or_insert(caller.session.db);
         caller.session.db = database::relative(db, 1);
     }

@@ -20,7 +20,6 @@ use super::caller::Caller;
 use super::classify::NextStep;
 use super::routes::Routes;
 use super::scratch_buffers::Scratch;
-use crate::commands::check_once_supported;
 use crate::commands::session::Session;
 
 const ID_BYTES_MAX: usize = 128;
@@ -84,7 +83,6 @@ fn parse_once_prefix(
     let (time_us, step) = parse_time(&whole[2]).ok_or(WireError::Static(
         "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
     ))?;
-    check_once_supported(&caller.thread.shared)?;
     if let Some((account, tenant)) = caller.session.account().zip(caller.session.user.tenant()) {
         account.reserve_dedup_record(
             siphash13(&[caller.session.user.identity(), 0], &whole[1]),

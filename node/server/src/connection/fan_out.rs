@@ -7,7 +7,6 @@ use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_replica::batch::ExecutedCommand;
 
@@ -118,10 +117,8 @@ pub(super) async fn refresh_map(
     true
 }
 
-/// Whether `--approximate-vectors` applies to a command. Vector fields stay exact until all
-/// members support it.
+/// Whether `--approximate-vectors` applies to a command.
 fn makes_approximate(shared: &Shared, spec: &Spec) -> bool {
     matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter)
         && shared.config.get().approximate_vectors
-        && shared.first_replica().supports(Rule::ApproximateVectors)
 }

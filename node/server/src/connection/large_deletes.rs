@@ -7,14 +7,12 @@
 
 use std::sync::Arc;
 
-use cairn_cluster::routing::large_write_staging;
 use cairn_cluster::routing::multi_shard::integer_in;
 use cairn_cluster::routing::shard_client::ShardClient;
 use cairn_engine::{Effects, Estimate};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Space;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_replica::capacity;
 use cairn_replica::replica::Replica;
@@ -38,9 +36,6 @@ pub(crate) fn is_needed(
         return false;
     }
     let Some(replica) = replica else { return argv.len() > MAX_PART_KEYS };
-    if large_write_staging::is_too_long(argv) && !replica.supports(Rule::LargeOps) {
-        return true;
-    }
     fitting(replica, argv.len() - 1) < argv.len() - 1
 }
 

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_protocol::cluster::envelope::ENGINE_6;
-use cairn_protocol::cluster::forward::{BACKUP, PeerRequest};
-use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::message::RefusedCode;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -25,7 +23,7 @@ use self::holders::Holder;
 pub use self::wipe::Wipes;
 use cairn_cluster::membership::peer_service::ErasureHandler;
 use cairn_cluster::membership::shards::backup_messages::{from_json, to_json};
-use cairn_transport::{Call, Class};
+use cairn_transport::{Call, CallError, Class};
 
 use super::Shared;
 
@@ -109,15 +107,14 @@ async fn ask(shared: &Arc<Shared>, to: NodeId, request: Vec<u8>) -> Result<Vec<u
     let Some(transport) = shared.peers.as_ref().filter(|_| to != shared.shards.node()) else {
         return Ok(answer(Arc::clone(shared), &request).await);
     };
-    let hello = transport.peers().into_iter().find(|peer| peer.node == to).and_then(|it| it.hello);
-    if hello.is_some_and(|hello| !hello.has_feature(ENGINE_6)) {
-        return Err("it has not been upgraded yet".into());
-    }
-    let request = Request::Forward(PeerRequest::Erasure(request.into()).into());
+    let request = Request::Erasure(request.into());
     let (class, shard, deadline) = (Class::Snapshot, ShardId::FIRST, REQUEST_TIMEOUT);
     match transport.call(Call { to, class, shard, request, deadline }).await {
-        Ok(Reply::Forward(Forwarded::Done { count: 1, payload, .. })) => Ok(payload.into()),
-        Ok(_) => Err("it has not been upgraded yet".into()),
+        Ok(Reply::Erasure(reply)) => Ok(reply.into()),
+        Ok(_) => Err("it sent an invalid reply".into()),
+        Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Version => {
+            Err(refused.text)
+        }
         Err(error) => Err(format!("{error}; all nodes must take part, so start it or remove it")),
     }
 }
@@ -130,8 +127,7 @@ pub fn peer_handler(shared: &Arc<Shared>) -> ErasureHandler {
         let task = runtime.spawn(async move { Some(answer(shared?, &request).await) });
         Box::pin(async move {
             let stopping = || to_json(&Err::<(), _>("it is shutting down"));
-            let payload = task.await.ok().flatten().unwrap_or_else(stopping).into();
-            Reply::Forward(Forwarded::Done { count: 1, flags: BACKUP, payload })
+            task.await.ok().flatten().unwrap_or_else(stopping).into()
         })
     })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_acl::user::User;
-use cairn_cluster::membership::status_report::{NoReport, ask};
+use cairn_cluster::membership::status_report::ask;
 use cairn_config::HTTP_PORT_OFFSET;
 use cairn_host::clock;
 use cairn_host::host::is_loopback;
@@ -24,12 +24,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 /// A member and its report.
 struct MemberReport {
     member: GroupMember,
-    report: Result<Value, NoReport>,
+    report: Result<Value, String>,
 }
 
 impl MemberReport {
     fn answers(&self) -> bool {
-        !matches!(self.report, Err(NoReport::Silent(_)))
+        self.report.is_ok()
     }
 }
 
@@ -42,9 +42,7 @@ pub async fn status(shared: &Shared) -> Value {
                 let calls =
                     ask(peers, shared.first_replica().shard(), member.node, REPORT_TIMEOUT).await;
                 // Even an unparsable report shows that the node is up.
-                calls.and_then(|text| {
-                    serde_json::from_slice(&text).map_err(|_| NoReport::OtherBuild)
-                })
+                calls.map(|text| serde_json::from_slice(&text).unwrap_or_default())
             }
             _ => Ok(report(shared)),
         };
@@ -203,17 +201,7 @@ fn problems(reports: &[MemberReport]) -> Vec<Problem> {
     };
     let is_member = |reports: &&MemberReport| !reports.member.address.is_empty();
     let members: Vec<MemberLiveness> = reports.iter().filter(is_member).map(seen).collect();
-    let mut found = problems::of_cluster(&members);
-    let is_old = |reports: &&MemberReport| matches!(reports.report, Err(NoReport::OtherBuild));
-    let old: Vec<String> = reports.iter().filter(is_old).map(address).collect();
-    if !old.is_empty() {
-        found.push(Problem::new(
-            Level::Note,
-            format!("An older build, which reports limited status, runs at {}.", old.join(", ")),
-            "Upgrade it when convenient.",
-        ));
-    }
-    found
+    problems::of_cluster(&members)
 }
 
 #[cfg(test)]
@@ -222,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    fn member_report(node: u64, host: &str, report: Result<Value, NoReport>) -> MemberReport {
+    fn member_report(node: u64, host: &str, report: Result<Value, String>) -> MemberReport {
         let member = GroupMember {
             node: NodeId(node),
             address: format!("{host}:16379"),
@@ -245,7 +233,7 @@ mod tests {
         let all = [
             member_report(1, "10.0.0.1", Ok(json!({ "http": { "port": 8379, "is_local": true } }))),
             member_report(2, "10.0.0.2", Ok(leads)),
-            member_report(3, "10.0.0.3", Err(NoReport::Silent("no answer".into()))),
+            member_report(3, "10.0.0.3", Err("no answer".into())),
         ];
         let status = assemble(NodeId(1), Some(NodeId(2)), &all);
         let nodes = &status["nodes"];
@@ -260,7 +248,7 @@ mod tests {
 
     #[test]
     fn there_is_no_leader_without_a_majority() {
-        let silent = |node| member_report(node, "h", Err(NoReport::Silent("no answer".into())));
+        let silent = |node| member_report(node, "h", Err("no answer".into()));
         let all = [member_report(1, "h", Ok(json!({}))), silent(2), silent(3)];
         let status = assemble(NodeId(1), Some(NodeId(1)), &all);
         assert_eq!(status["has_majority"], false);
@@ -281,10 +269,5 @@ mod tests {
             let status = assemble(NodeId(1), None, &[member_report(1, "h", Ok(odd.clone()))]);
             assert_eq!(status["nodes"][0]["report"], odd);
         }
-        let old = assemble(NodeId(1), None, &[member_report(1, "h", Err(NoReport::OtherBuild))]);
-        assert_eq!(
-            (&old["nodes"][0]["answers"], &old["problems"][0]["level"]),
-            (&json!(true), &json!("note"))
-        );
     }
 }

@@ -65,7 +65,7 @@ impl Problem {
 }
 
 /// The remedy for a slow command. Redaction also matches on this text to find problems that name a
-/// user, including in reports from older builds.
+/// user, including in other nodes' reports.
 pub(super) const END_LONG_COMMAND: &str =
     "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.";
 

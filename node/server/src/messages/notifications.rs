@@ -157,7 +157,6 @@ pub async fn deliver(
     };
     // BCAST clients get each changed key once.
     let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
-    let tenant_of = |db: Option<Db>| database::tenant(db?.0);
     for (number, EventRecord { index, class, what }) in records.into_iter().enumerate() {
         match what {
             EventPayload::Event { name, db, key } => {
@@ -175,7 +174,7 @@ pub async fn deliver(
                 shared.tracking.invalidate(shared, &settings, (db, &key), origin);
                 // If several sessions changed the key, NOLOOP exempts none of them.
                 changed
-                    .entry(tenant_of(db))
+                    .entry(database::tenant(db.0))
                     .or_default()
                     .entry(key)
                     .and_modify(|by| *by = if *by == origin { origin } else { 0 })
@@ -189,7 +188,7 @@ pub async fn deliver(
                 }
             }
             EventPayload::AllChanged(db) => {
-                changed.remove(&tenant_of(db));
+                changed.remove(&db.and_then(|db| database::tenant(db.0)));
                 shared.tracking.invalidate_all(shared, &settings, db);
             }
         }

@@ -11,14 +11,14 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::routing::key_event_feed::{FeedError, FeedUpdate};
+use cairn_cluster::routing::key_event_feed::FeedUpdate;
 use cairn_cluster::routing::remote_shard::RemoteShard;
 use cairn_engine::EventClasses;
 use cairn_host::backoff::Backoff;
 use cairn_protocol::ids::{LogIndex, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::notifications;
 use crate::Shared;
@@ -33,9 +33,6 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client waits for the feeds of all shards. A shard without a feed by then has no
 /// leader, so it cannot be read either.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Retry interval for a leader that does not support feeds. Clients that need them are rejected
-/// meanwhile.
-const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The source of a log entry's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +85,6 @@ impl EventDedup {
 #[derive(Debug, Default)]
 struct ShardFeedState {
     classes: EventClasses,
-    /// The leader runs an older build without feeds.
-    is_unsupported: bool,
     dedup: Option<Arc<EventDedup>>,
 }
 
@@ -117,33 +112,22 @@ impl Feeds {
         Arc::clone(dedup.get_or_insert_with(|| Arc::new(EventDedup::new())))
     }
 
-    fn note(&self, shard: ShardId, classes: EventClasses, is_unsupported: bool) {
+    fn note(&self, shard: ShardId, classes: EventClasses) {
         let mut states = self.states.lock();
         let state = states.entry(shard).or_default();
-        if (state.classes, state.is_unsupported) != (classes, is_unsupported) {
-            (state.classes, state.is_unsupported) = (classes, is_unsupported);
+        if state.classes != classes {
+            state.classes = classes;
             drop(states);
             self.state_changes.send_replace(());
         }
     }
 
-    /// Whether this node receives all `wanted` events of a shard. Fails if its leader does not
-    /// support feeds.
-    fn covers(&self, remote: &RemoteShard, wanted: EventClasses) -> Result<bool, FeedUnsupported> {
-        if remote.has_local_feed() {
-            return Ok(true);
-        }
-        match self.states.lock().get(&remote.shard()) {
-            Some(state) if state.is_unsupported => Err(FeedUnsupported),
-            Some(state) => Ok(state.classes.contains(wanted)),
-            None => Ok(false),
-        }
+    /// Whether this node receives all `wanted` events of a shard.
+    fn covers(&self, remote: &RemoteShard, wanted: EventClasses) -> bool {
+        remote.has_local_feed()
+            || self.states.lock().get(&remote.shard()).is_some_and(|it| it.classes.contains(wanted))
     }
 }
-
-/// A shard's leader runs an older build that does not support feeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FeedUnsupported;
 
 /// Returns the event classes that clients need from remote shards.
 fn needed_classes(shared: &Shared) -> EventClasses {
@@ -158,20 +142,15 @@ fn needed_classes(shared: &Shared) -> EventClasses {
 }
 
 /// Waits until this node receives the events that its clients need from all shards.
-///
-/// # Errors
-/// [`FeedUnsupported`].
-pub async fn wait_until_ready(shared: &Shared) -> Result<(), FeedUnsupported> {
+pub async fn wait_until_ready(shared: &Shared) {
     let until = Instant::now() + READY_TIMEOUT;
     let mut state_changes = shared.feeds.state_changes.subscribe();
     let mut is_noted = false;
     while shared.shards.is_sharded() {
         state_changes.borrow_and_update();
         let (table, wanted) = (shared.shards.table(), needed_classes(shared));
-        let mut has_all_feeds = true;
-        for remote in table.remotes() {
-            has_all_feeds &= wanted == EventClasses::NONE || shared.feeds.covers(remote, wanted)?;
-        }
+        let has_all_feeds = wanted == EventClasses::NONE
+            || table.remotes().all(|remote| shared.feeds.covers(remote, wanted));
         if has_all_feeds || Instant::now() >= until {
             break;
         }
@@ -182,7 +161,6 @@ pub async fn wait_until_ready(shared: &Shared) -> Result<(), FeedUnsupported> {
         let _ =
             timeout_at(until.min(Instant::now() + POLL_INTERVAL), state_changes.changed()).await;
     }
-    Ok(())
 }
 
 /// Runs each shard's feeds, for notifications and for blocked clients, until the node stops.
@@ -233,7 +211,7 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
         let classes = needed_classes(&shared);
         if classes == EventClasses::NONE || remote.has_local_feed() {
             (position, retention_sent_at) = Default::default();
-            shared.feeds.note(shard, EventClasses::NONE, false);
+            shared.feeds.note(shard, EventClasses::NONE);
             let is_idle = classes == EventClasses::NONE;
             let wait = if is_idle { Duration::MAX } else { POLL_INTERVAL };
             was_local = !is_idle;
@@ -253,33 +231,26 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
             update = remote.poll_feed(classes, position.upto) => update,
             () = classes_changed => continue,
         };
-        match update {
-            Ok(update) => {
-                backoff.reset();
-                let upto = update.upto;
-                if retention_sent_at.is_none_or(|last| last.elapsed() >= RETENTION_INTERVAL) {
-                    retention_sent_at = Some(Instant::now());
-                    tokio::spawn(timeout(
-                        RETENTION_INTERVAL,
-                        Arc::clone(&remote).request_feed_retention(classes, upto),
-                    ));
-                }
-                if was_local && update.is_new {
-                    // A failover can restart the feed while the replica is still departing.
-                    let drained = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto));
-                    was_local = drained.await.is_ok();
-                }
-                was_local = was_local && remote.local_applied().is_some();
-                deliver_batch(&shared, &dedup, &mut position, update, (shard, classes)).await;
-            }
-            Err(FeedError::Retry) => backoff.wait().await,
-            Err(FeedError::Older) => {
-                shared.feeds.note(shard, EventClasses::NONE, true);
-                sleep(UNSUPPORTED_RETRY_INTERVAL).await;
-                // Tracking clients would otherwise keep stale data.
-                shared.tracking.disconnect_trackers();
-            }
+        let Some(update) = update else {
+            backoff.wait().await;
+            continue;
+        };
+        backoff.reset();
+        let upto = update.upto;
+        if retention_sent_at.is_none_or(|last| last.elapsed() >= RETENTION_INTERVAL) {
+            retention_sent_at = Some(Instant::now());
+            tokio::spawn(timeout(
+                RETENTION_INTERVAL,
+                Arc::clone(&remote).request_feed_retention(classes, upto),
+            ));
         }
+        if was_local && update.is_new {
+            // A failover can restart the feed while the replica is still departing.
+            let drained = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto));
+            was_local = drained.await.is_ok();
+        }
+        was_local = was_local && remote.local_applied().is_some();
+        deliver_batch(&shared, &dedup, &mut position, update, (shard, classes)).await;
     }
 }
 
@@ -311,7 +282,7 @@ async fn deliver_batch(
         position.invalidated = since.max(upto);
     }
     position.upto = Some(upto);
-    shared.feeds.note(shard, classes, false);
+    shared.feeds.note(shard, classes);
     notifications::deliver(shared, records, (dedup, Source::Remote), false).await;
     dedup.advance_remote(upto);
 }

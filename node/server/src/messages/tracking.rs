@@ -344,14 +344,14 @@ impl Tracking {
         &self,
         shared: &Shared,
         settings: &Settings,
-        (db, key): (Option<Db>, &[u8]),
+        (db, key): (Db, &[u8]),
         origin: u64,
     ) {
         self.recent.lock().add(key);
         // Always check the table of non-tenant users, since an operator may have read a tenant's
         // key.
-        self.invalidate_for(shared, settings, None, (db, key), origin);
-        if let tenant @ Some(_) = db.and_then(|db| database::tenant(db.0)) {
+        self.invalidate_for(shared, settings, None, (Some(db), key), origin);
+        if let tenant @ Some(_) = database::tenant(db.0) {
             self.invalidate_for(shared, settings, tenant, (None, key), origin);
         }
     }
@@ -408,14 +408,6 @@ impl Tracking {
         if keeps_some || self.trackers.read().values().any(keeps_unread) {
             self.invalidate_all(shared, settings, None);
         }
-    }
-
-    /// Closes the tracking clients that can read remote shards, because this node no longer
-    /// receives all changes.
-    pub fn disconnect_trackers(&self) {
-        let trackers = self.trackers.read();
-        let delivered_round = trackers.values().filter(|tracker| !tracker.is_direct);
-        delivered_round.for_each(|tracker| tracker.client.kill());
     }
 
     /// Sends invalidations to BCAST clients. `changed` maps each key to the session that changed

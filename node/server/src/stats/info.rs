@@ -1000,6 +1000,8 @@ fn peer_text(peer: &PeerStatus) -> String {
     let mut text = format!("node={},address={}", peer.node, peer.address);
     if let Some(hello) = &peer.hello {
         let (version, features) = (hello.versions.1, hello.features);
+        let [major, minor, patch] = hello.sender_release().0;
+        let _ = write!(text, ",release={major}.{minor}.{patch}");
         let _ = write!(text, ",wire_version={version},wire_features={features:#x}");
     }
     for (class, link) in Class::ALL.into_iter().zip(&peer.links) {
@@ -1099,20 +1101,18 @@ mod tests {
         let idle = "replication=idle,heartbeat=idle,snapshot=idle,messages=idle";
         assert_eq!(peer_text(&peer), format!("node=7,address=host:1,{idle}"));
         peer.hello = Some(Hello {
-            node: NodeId(7),
-            cluster: ClusterId::NONE,
             versions: (1, 2),
             features: 3,
-            boot_id: [0; 16],
-            class: 0,
-            address: String::new(),
+            release: cairn_protocol::cluster::release::Release([1, 2, 3]),
+            ..Hello::of_this_build(NodeId(7), ClusterId::NONE)
         });
         peer.links[0].state = LinkState::Connected;
         peer.links[0].last_error = "long ago".into();
         peer.links[1].state = LinkState::BackingOff;
         peer.links[1].last_error = "nobody, why=\r\nthere".into();
-        let text = "node=7,address=host:1,wire_version=2,wire_features=0x3,replication=connected,\
-                    heartbeat=backing-off,snapshot=idle,messages=idle,error=nobody; why:  there";
+        let text = "node=7,address=host:1,release=1.2.3,wire_version=2,wire_features=0x3,\
+                    replication=connected,heartbeat=backing-off,snapshot=idle,messages=idle,\
+                    error=nobody; why:  there";
         assert_eq!(peer_text(&peer), text);
     }
 

@@ -190,7 +190,7 @@ fn is_in(nodes: &[Node], node: NodeId) -> bool {
     nodes.iter().any(|known| known.node == node)
 }
 
-/// Returns a node's direct address; `None` if it has announced none, like an older build. `own` is
+/// Returns a node's direct address; `None` if it has announced none. `own` is
 /// the local address that the client connected to.
 pub fn address_of(shared: &Shared, node: NodeId, own: IpAddr) -> Option<(String, u16)> {
     let (host, port) = shared.shard_manager.direct_address(node)?;

@@ -87,6 +87,10 @@ pub(super) async fn dial_from(
                 };
                 match greeted {
                     Ok(greeted) => return Ok(greeted),
+                    // The node would give the same answer at its other addresses.
+                    Err(DialError::Refused(refused)) if refused.code == RefusedCode::Version => {
+                        return Err(DialError::Refused(refused));
+                    }
                     Err(error) => (failure, next) = (error, Instant::now()),
                 }
             }
@@ -178,7 +182,9 @@ async fn greet_or_close(
                 Some(reason) if is_certificate_error(&reason) => failed(net, &reason),
                 _ => error,
             };
-            connection.close(close_code::REFUSED, b"");
+            // The peer may have accepted this node's Hello, and learns the reason only here.
+            let reason = if let DialError::Refused(refused) = &error { &refused.text } else { "" };
+            connection.close(close_code::REFUSED, reason.as_bytes());
             Err(error)
         }
     }
@@ -192,10 +198,7 @@ async fn greet(
 ) -> Result<Hello, DialError> {
     let node = authenticated_node(connection)
         .ok_or_else(|| DialError::Failed("its certificate names no node".to_owned()))?;
-    let known =
-        net.peer(node).and_then(|peer| peer.hello.lock().as_ref().map(|hello| hello.features));
-    let hello = net.hello(class.map_or(0, Class::number), known.unwrap_or_default());
-    let hello = Request::Hello(hello);
+    let hello = Request::Hello(net.hello(class.map_or(0, Class::number)));
     let failed = |error: CallError| match error {
         CallError::Refused { refused, .. } => DialError::Refused(refused),
         CallError::Unreachable { why, .. }
@@ -206,14 +209,18 @@ async fn greet(
     let request = EncodedRequest::new(net.stamp(node, ShardId::NONE), &hello).map_err(failed)?;
     match net.send_request(connection, node, request).await.map_err(failed)? {
         (Reply::Hello(hello), _) => {
-            validate_hello(&hello, node).map_err(DialError::Refused)?;
+            validate_hello(&hello, node).map_err(|refused| {
+                net.count_refused_hello(&refused);
+                net.warn(connection.remote_address(), &refused.text);
+                DialError::Refused(refused)
+            })?;
             Ok(hello)
         }
         _ => Err(DialError::Failed("its reply was not Hello".to_owned())),
     }
 }
 
-/// Checks a Hello against the authenticated `node` and this build's protocol version.
+/// Checks a Hello against the authenticated `node` and this build's protocol and release.
 pub(super) fn validate_hello(hello: &Hello, node: NodeId) -> Result<(), Refused> {
     if hello.node != node {
         let text = format!("Hello of node {}, but its certificate names {node}", hello.node);
@@ -228,7 +235,7 @@ pub(super) fn validate_hello(hello: &Hello, node: NodeId) -> Result<(), Refused>
         );
         return Err(refused(RefusedCode::Version, text));
     }
-    Ok(())
+    hello.check_release().map_err(|text| refused(RefusedCode::Version, text))
 }
 
 /// Returns the node named by the peer's certificate.

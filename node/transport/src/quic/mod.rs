@@ -46,6 +46,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
+use cairn_protocol::cluster::release::Release;
 use cairn_protocol::cluster::wire::{self, Addressing, WireError};
 use cairn_protocol::cluster::{Envelope, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
@@ -283,6 +284,18 @@ impl Peer {
         self.links[0].key().0
     }
 
+    /// Rejects a request that the peer's release lacks. It would close the multiplexed stream.
+    fn check_serves(&self, request: &Request) -> Result<(), CallError> {
+        let is_older = |hello: &Hello| hello.sender_release() < request.since();
+        if request.since() > Release::OLDEST_PEER
+            && self.hello.lock().as_ref().is_some_and(is_older)
+        {
+            let refused = refused(RefusedCode::Version, "it has not been upgraded yet");
+            return Err(CallError::Refused { to: self.node(), refused });
+        }
+        Ok(())
+    }
+
     /// Permanently closes all links to the peer.
     fn disconnect(&self) {
         self.links.iter().for_each(|link| link.close());
@@ -298,25 +311,17 @@ impl Peer {
         advertised.into_iter().chain([named]).collect()
     }
 
-    /// Records the peer's Hello and ends the backoff on all its links. Logs when its features
-    /// differ from this node's or change, which indicates a rolling upgrade.
+    /// Records the peer's Hello and ends the backoff on all its links. Logs when its release
+    /// differs from this node's or changes, which indicates a rolling upgrade.
     fn record_hello(&self, hello: Hello) {
         let mut known = self.hello.lock();
-        let before = known.as_ref().map_or(envelope::FEATURES, |before| before.features);
-        if (hello.features ^ before) & !envelope::PREFERS_FOLLOWER != 0 {
-            tracing::info!(
-                "node {} speaks version {} of the node protocol with features {:#x}, this node \
-                 version {} with {:#x}",
-                hello.node,
-                hello.versions.1,
-                hello.features,
-                envelope::VERSION,
-                envelope::FEATURES
-            );
+        let release = hello.sender_release();
+        if release != known.as_ref().map_or(Release::CURRENT, Hello::sender_release) {
+            tracing::info!("node {} runs {release}, this node {}", hello.node, Release::CURRENT);
         }
         let before = known.replace(hello);
-        // Keep the previously advertised client address. A peer omits it from its Hello until it
-        // knows that this node supports the field.
+        // Keep the previously advertised client address. Release 0.1.0 omits it from its Hello
+        // until it has seen this node's.
         if let (Some(now), Some(before)) = (&mut *known, before)
             && now.client_address().is_none()
             && let Some(clients) = before.client_address()
@@ -575,6 +580,13 @@ impl Net {
         change(&mut self.refused.lock());
     }
 
+    fn count_refused_hello(&self, refused: &Refused) {
+        self.count(|counts| match refused.code {
+            RefusedCode::Version => counts.versions += 1,
+            _ => counts.identities += 1,
+        });
+    }
+
     /// Logs a refused connection, rate-limited so that a remote host cannot flood the log.
     fn warn(&self, from: SocketAddr, why: &str) {
         let now = Instant::now();
@@ -595,23 +607,15 @@ impl Net {
         Addressing { cluster: self.cluster(), from: self.node, to, request_id, shard }
     }
 
-    /// Builds this node's Hello for a connection of `class`, to a peer known to have `features`.
-    fn hello(&self, class: u8, features: u64) -> Hello {
+    /// Builds this node's Hello for a connection of `class`.
+    fn hello(&self, class: u8) -> Hello {
         let mut address = self.advertise.lock().clone();
-        let is_advertised = !address.is_empty() && !self.client_advertise.is_empty();
-        if features & envelope::FEATURE_CLIENT_ADDRESS != 0 && is_advertised {
+        if !address.is_empty() && !self.client_advertise.is_empty() {
             address = format!("{address} {}", self.client_advertise);
         }
-        Hello {
-            node: self.node,
-            cluster: self.cluster(),
-            versions: (envelope::VERSION, envelope::VERSION),
-            features: envelope::FEATURES
-                | if self.prefers_follower { envelope::PREFERS_FOLLOWER } else { 0 },
-            boot_id: self.boot_id,
-            class,
-            address,
-        }
+        let mut hello = Hello::of_this_build(self.node, self.cluster());
+        hello.features |= if self.prefers_follower { envelope::PREFERS_FOLLOWER } else { 0 };
+        Hello { boot_id: self.boot_id, class, address, ..hello }
     }
 
     /// Makes a call from any executor. Work that needs a runtime runs on the class's I/O runtime.
@@ -632,6 +636,7 @@ impl Net {
     /// Sends a call without heartbeat coalescing.
     async fn call_peer(self: &Arc<Self>, peer: &Arc<Peer>, call: Call) -> Result<Reply, CallError> {
         let Call { to, class, shard, request, deadline } = call;
+        peer.check_serves(&request)?;
         let link = &peer.links[class.index()];
         let stamp = self.stamp(to, shard);
         let encoded = EncodedRequest::new(stamp, &request)?;
@@ -881,7 +886,7 @@ impl Transport for QuicTransport {
         peers.iter().map(status).collect()
     }
 
-    fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+    fn has_feature(&self, node: NodeId, feature: u16) -> bool {
         let Some(peer) = self.net.peer(node) else { return false };
         peer.hello.lock().as_ref().is_some_and(|hello| hello.has_feature(feature))
     }

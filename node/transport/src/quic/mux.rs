@@ -3,8 +3,7 @@
 //! stream, task or timer of its own.
 //!
 //! The stream is unidirectional, and the peer has its own. Replies carry the request id, so none
-//! waits for a slower one. A large reply gets a separate stream. Older builds allow no
-//! unidirectional streams, and so get no multiplexing.
+//! waits for a slower one. A large reply gets a separate stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -153,7 +153,7 @@ async fn complete_handshake(
         Ok((request_id, hello)) => {
             stamp.request_id = request_id;
             record_hello(net, &hello);
-            (Reply::Hello(net.hello(0, hello.features)), Ok(hello))
+            (Reply::Hello(net.hello(0)), Ok(hello))
         }
         Err(HelloError::Lost) => {
             let lost = connection.close_reason().unwrap_or(ConnectionError::LocallyClosed);
@@ -197,10 +197,7 @@ async fn read_hello(
     match validation.await {
         Ok((request_id, Request::Hello(hello))) => {
             dial::validate_hello(&hello, node).map_err(|refused| {
-                net.count(|counts| match refused.code {
-                    RefusedCode::Version => counts.versions += 1,
-                    _ => counts.identities += 1,
-                });
+                net.count_refused_hello(&refused);
                 HelloError::Refused(refused)
             })?;
             Ok((request_id, hello))

@@ -172,8 +172,6 @@ fn a_call_of_each_class_is_answered() {
     assert_eq!(a.refused(), RefusedCounts::default());
 }
 
-/// Older builds would parse the peer and client addresses in a Hello as a single address, so the
-/// client address is sent only to peers that support it.
 #[test]
 fn nodes_tell_each_other_where_clients_reach_them() {
     let advertises = |node: u64, clients: &str| {
@@ -190,14 +188,7 @@ fn nodes_tell_each_other_where_clients_reach_them() {
     assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     assert_eq!(a.client_address(NodeId(2)).as_deref(), Some("outside:6380"));
     assert_eq!(a.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
-    // Node 2 learns node 1's client address only on the second connection, once node 1 knows its
-    // features.
-    assert_eq!(
-        wait(a.call(Call { class: Class::Snapshot, ..read_index_call() })),
-        read_index_reply()
-    );
     assert_eq!(b.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
-    assert_eq!(a.net.hello(0, 0).address, address(&a));
     assert_eq!(a.peers()[0].address, address(&b));
 }
 

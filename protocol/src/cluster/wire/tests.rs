@@ -92,17 +92,20 @@ fn cluster() -> impl Strategy<Value = ClusterId> {
 }
 
 fn hello() -> impl Strategy<Value = Hello> {
-    (any::<u64>(), cluster(), any::<((u16, u16), u64, [u8; 16], u8)>(), text()).prop_map(
-        |(node, cluster, (versions, features, boot_id, class), address)| Hello {
-            node: NodeId(node),
-            cluster,
-            versions,
-            features,
-            boot_id,
-            class,
-            address,
-        },
-    )
+    (any::<u64>(), cluster(), any::<((u16, u16), u16, [[u8; 3]; 2], [u8; 16], u8)>(), text())
+        .prop_map(|(node, cluster, (versions, features, releases, boot_id, class), address)| {
+            Hello {
+                node: NodeId(node),
+                cluster,
+                versions,
+                features,
+                release: Release(releases[0]),
+                oldest_peer: Release(releases[1]),
+                boot_id,
+                class,
+                address,
+            }
+        })
 }
 
 fn introduce() -> impl Strategy<Value = Introduce> {
@@ -491,6 +494,8 @@ fn sample_hello() -> Hello {
         cluster: ClusterId([0xc1; 16]),
         versions: (1, 2),
         features: 3,
+        release: Release::default(),
+        oldest_peer: Release::default(),
         boot_id: [0xb0; 16],
         class: 1,
         address: "a:16379".to_owned(),
@@ -600,6 +605,16 @@ fn sample_requests() -> Vec<(&'static str, Request)> {
                 payload: Bytes::from_static(b"items"),
             }),
         ),
+        ("erasure", Request::Erasure(Bytes::from_static(b"question"))),
+        ("apply-lag", Request::ApplyLag(17)),
+        (
+            "hello-with-release",
+            Request::Hello(Hello {
+                release: Release([1, 2, 3]),
+                oldest_peer: Release([1, 1, 0]),
+                ..sample_hello()
+            }),
+        ),
     ]
 }
 
@@ -653,6 +668,8 @@ fn sample_replies() -> Vec<(&'static str, Reply)> {
             "refused",
             Reply::Refused(Refused { code: RefusedCode::Busy, text: "too much".to_owned() }),
         ),
+        ("erasure", Reply::Erasure(Bytes::from_static(b"answer"))),
+        ("apply-lag", Reply::ApplyLag(())),
     ]
 }
 
@@ -676,7 +693,7 @@ fn the_bytes_of_every_message_are_those_of_version_1() {
     }
     let pinned = include_str!("../../../tests/fixtures/wire_v1.txt");
     for (now, then) in lines.lines().zip(pinned.lines()) {
-        assert_eq!(now, then);
+        assert_eq!(now, then, "{lines}");
     }
     assert_eq!(lines.lines().count(), pinned.lines().count(), "{lines}");
 }

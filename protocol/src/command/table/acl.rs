@@ -31,7 +31,6 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::value("category", ArgType::String).optional()]),
     sub(Id::AclDelUser, "acl|deluser", -3)
         .flags(ADMIN)
-        .engine_version(2)
         .secrets(USER_SECRETS)
         .reply(Reply::Integer)
         .about(Group::Server, "6.0.0")
@@ -81,7 +80,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(BY_USERS),
     sub(Id::AclLoad, "acl|load", 2)
         .flags(ADMIN)
-        .engine_version(2)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")
         .summary("Replaces all users with those in the ACL file.")
@@ -106,7 +104,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(BY_USERS),
     sub(Id::AclSetUser, "acl|setuser", -3)
         .flags(ADMIN)
-        .engine_version(2)
         .secrets(USER_SECRETS)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")

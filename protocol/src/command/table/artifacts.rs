@@ -34,14 +34,12 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes")
         .args(&[KEY, OFFSET, Arg::value("bytes", ArgType::String)]),
     row(Id::ArtifactSeal, "cairn.seal", -2, Flags::WRITE)
-        .engine_version(3)
         .keys(WRITTEN)
         .summary("Stores the connection's draft as the key's artifact, once it is replicated to a \
                majority.")
         .complexity("O(N) where N is the size")
         .args(&[KEY, NX]),
     row(Id::ArtifactAdopt, "cairn.adopt", -3, Flags::WRITE)
-        .engine_version(3)
         .acl(Categories::DANGEROUS)
         .keys(WRITTEN)
         .for_tenants(false)

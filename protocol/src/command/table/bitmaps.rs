@@ -1,14 +1,10 @@
 //! Rows of the bitmap commands.
-//!
-//! Even the reads declare an engine version, because reads inside a transaction are logged and
-//! every replica must support them.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, DataFlow, Effort, Flags, Group, KeyFlags,
     KeySpec, Reply, Shards, Space, Spec,
 };
-use crate::compat::newer_syntax;
 
 /// The range unit of BITCOUNT and BITPOS.
 const UNIT: Arg = Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")])
@@ -28,8 +24,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::value("offset", ArgType::Integer),
             Arg::value("value", ArgType::Integer),
-        ])
-        .engine_version(2),
+        ]),
     Spec::read(Id::GetBit, "getbit", 3, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::BITMAP)
@@ -38,8 +33,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Bitmap, "2.2.0")
         .summary("Reads one bit of a string.")
         .complexity("O(1)")
-        .args(&[Arg::key("key", 0), Arg::value("offset", ArgType::Integer)])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), Arg::value("offset", ArgType::Integer)]),
     Spec::read(Id::BitCount, "bitcount", -2, Effort::Keys, Shards::One)
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -55,8 +49,7 @@ pub(super) const ROWS: &[Spec] = &[
                 &[Arg::value("start", ArgType::Integer), Arg::value("end", ArgType::Integer), UNIT],
             )
             .optional(),
-        ])
-        .engine_version(2),
+        ]),
     Spec::read(Id::BitPos, "bitpos", -3, Effort::Keys, Shards::One)
         .acl(Categories::BITMAP)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -77,8 +70,7 @@ pub(super) const ROWS: &[Spec] = &[
                 ],
             )
             .optional(),
-        ])
-        .engine_version(2),
+        ]),
     Spec::write(Id::BitOp, "bitop", -4, Space::Computed, Effort::Keys, Shards::One)
         .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
@@ -107,9 +99,7 @@ pub(super) const ROWS: &[Spec] = &[
             ),
             Arg::key("destkey", 0),
             Arg::key("key", 1).multiple(),
-        ])
-        .engine_version(2)
-        .newer_form(3, newer_syntax::bitop),
+        ]),
     Spec::write(Id::BitField, "bitfield", -2, Space::Extended, Effort::Bits, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::BITMAP)
@@ -179,8 +169,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional()
             .multiple(),
-        ])
-        .engine_version(2),
+        ]),
     Spec::read(Id::BitFieldRo, "bitfield_ro", -2, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::BITMAP)
@@ -189,8 +178,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Bitmap, "6.0.0")
         .summary("Reads integers packed into a string.")
         .complexity("O(operations)")
-        .args(&[Arg::key("key", 0), GET.optional().multiple().multiple_token()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GET.optional().multiple().multiple_token()]),
 ];
 
 /// The GET operation of BITFIELD.

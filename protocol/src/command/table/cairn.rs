@@ -59,7 +59,6 @@ pub(super) const ROWS: &[Spec] = &[
         Effort::Short,
         Shards::AllAtomically,
     )
-    .extended_in_version(3)
     .changes(ChangedKeys::Any)
     .within(Id::Snapshot)
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))

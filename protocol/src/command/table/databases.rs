@@ -7,7 +7,6 @@ use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
     Shards, Space, Spec, Timing,
 };
-use crate::compat::{Rule, newer_syntax};
 
 /// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
@@ -25,10 +24,7 @@ const FAMILY_COMPLEXITY: &str =
     "O(N) where N is the number of snapshots and branches, whatever the data";
 
 const fn db_subcommand(row: Spec) -> Spec {
-    let row = row
-        .within(Id::Db)
-        .engine_version(Rule::ExtendedDatabases.since())
-        .acl(Categories::KEYSPACE);
+    let row = row.within(Id::Db).acl(Categories::KEYSPACE);
     row.about(Group::Cairn, SINCE).complexity(FAMILY_COMPLEXITY)
 }
 
@@ -106,16 +102,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::DENYOOM)
         .reply(Reply::Integer)
         .summary("Creates a branch of this database or of a snapshot; returns its number.")
-        .newer_form(Rule::DatabaseNames.since(), |argv| {
-            argv.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(b"name"))
-        })
         .args(&[
             Arg::value("branch", ArgType::String).token("NAME").optional(),
             SNAPSHOT.optional(),
             TTL,
         ]),
     write(Id::DbAdopt, "cairn.db|adopt", -3, ChangedKeys::Any)
-        .newer_form(4, |argv| argv.len() > 3)
         .acl(Categories::DANGEROUS)
         .summary("Replaces the database's keys with those of a branch or another related database.")
         .args(&[DATABASE, Arg::flag("ifunchanged", "IFUNCHANGED").optional()]),
@@ -128,7 +120,6 @@ pub(super) const ROWS: &[Spec] = &[
         Shards::One,
     ))
     .changes(ChangedKeys::Any)
-    .engine_version(4)
     .flags(Flags::DENYOOM.or(Flags::NOSCRIPT))
     .acl(Categories::DANGEROUS)
     .reply(Reply::Map)
@@ -143,7 +134,6 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::flag("forget", "FORGET").optional(),
     ]),
     read(Id::DbChanges, "cairn.db|changes", -4, Effort::Keys)
-        .engine_version(4)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Map)
         .summary("Returns the old and new values of a key, by field and member.")
@@ -157,13 +147,11 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("bytes", ArgType::Integer).token("MAXLEN").optional(),
         ]),
     read(Id::DbDiff, "cairn.db|diff", -4, Effort::Keys)
-        .newer_form(4, newer_syntax::diff_from_base)
         .reply(Reply::Array)
         .summary("Iterates over the keys that were added, changed and removed since another state.")
         .complexity("O(N) for all pages, where N is the number of keys that the two do not share")
         .args(&[CURSOR, OTHER, COUNT]),
     write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
-        .newer_form(4, newer_syntax::schedule)
         .flags(Flags::ADMIN)
         .summary("Sets the database's expiry, memory limit and history limits.")
         .args(&[

@@ -1,14 +1,10 @@
 //! Rows of the geospatial commands.
-//!
-//! Even the reads declare an engine version, because reads inside a transaction are logged and
-//! every replica must support them.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
     Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
     Space, Spec,
 };
-use crate::compat::newer_syntax;
 
 const READ: KeySpec = KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS));
 const STORED: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
@@ -84,7 +80,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .engine_version(2)
         .about(Group::Geo, "3.2.0")
         .summary("Stores named positions in a sorted set.")
         .complexity("O(log(members)) per member given")
@@ -100,7 +95,6 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::read(Id::GeoDist, "geodist", -4, Effort::Short, Shards::One)
         .acl(Categories::GEO)
         .keys(&[READ])
-        .engine_version(2)
         .about(Group::Geo, "3.2.0")
         .summary("Measures how far apart two members are.")
         .complexity("O(log(N))")
@@ -114,7 +108,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Geo, "3.2.0")
         .summary("Encodes members' positions as geohashes.")
         .complexity("O(log(members)) per member given")
@@ -123,7 +116,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Geo, "3.2.0")
         .summary("Reads members' coordinates.")
         .complexity("O(members given)")
@@ -136,7 +128,6 @@ pub(super) const ROWS: &[Spec] = &[
             KeySpec::geo_store("STORE", 6, STORED),
             KeySpec::geo_store("STOREDIST", 6, STORED),
         ])
-        .engine_version(2)
         .about(Group::Geo, "3.2.0")
         .summary("Finds the members in a circle around a point, and can store them.")
         .complexity(RADIUS_COST)
@@ -171,7 +162,6 @@ pub(super) const ROWS: &[Spec] = &[
         KeySpec::geo_store("STORE", 5, STORED),
         KeySpec::geo_store("STOREDIST", 5, STORED),
     ])
-    .engine_version(2)
     .about(Group::Geo, "3.2.0")
     .summary("Finds the members in a circle around a member, and can store them.")
     .complexity(RADIUS_COST)
@@ -194,7 +184,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Geo, "3.2.10")
         .summary("Finds the members in a circle around a member.")
         .complexity(RADIUS_COST)
@@ -214,7 +203,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Geo, "3.2.10")
         .summary("Finds the members in a circle around a point.")
         .complexity(RADIUS_COST)
@@ -236,7 +224,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::GEO)
         .keys(&[READ])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Geo, "6.2.0")
         .summary("Finds the members in a circle, rectangle or polygon.")
         .complexity(SEARCH_COST)
@@ -258,12 +245,10 @@ pub(super) const ROWS: &[Spec] = &[
         KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS)),
     ])
     .reply(Reply::Integer)
-    .engine_version(2)
     .about(Group::Geo, "6.2.0")
     .summary("Like GEOSEARCH, but writes the matches to a key.")
     .complexity(SEARCH_COST)
     .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
-    .newer_form(3, newer_syntax::polygon_store)
     .args(&[
         Arg::key("destination", 0),
         Arg::key("source", 1),

@@ -4,7 +4,6 @@ use crate::command::id::CommandId as Id;
 use crate::command::spec::{
     Arg, ArgType, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Space, Spec,
 };
-use crate::compat::newer_syntax;
 
 const FIELDS: Arg = Arg::block(
     "fields",
@@ -33,12 +32,10 @@ const fn expire(
     args: &'static [Arg; 4],
 ) -> Spec {
     Spec::write(id, name, -6, Space::FieldTtls, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Hash, "7.4.0")
         .summary(summary)
         .complexity(COMPLEXITY)
@@ -52,8 +49,6 @@ const fn remaining(id: Id, name: &'static str, summary: &'static str) -> Spec {
         .acl(Categories::HASH)
         .keys(READS)
         .reply(Reply::Array)
-        // Reads inside a transaction are logged, so every replica must support this command.
-        .engine_version(2)
         .about(Group::Hash, "7.4.0")
         .summary(summary)
         .complexity(COMPLEXITY)
@@ -108,18 +103,15 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::HASH)
         .keys(UPDATES)
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Hash, "7.4.0")
         .summary("Clears the TTLs of hash fields.")
         .complexity(COMPLEXITY)
         .args(HASH_AND_FIELDS),
     Spec::write(Id::HGetEx, "hgetex", -5, Space::FieldTtls, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Hash, "8.0.0")
         .summary("Reads hash fields, and can change their TTLs.")
         .complexity(COMPLEXITY)
@@ -139,12 +131,10 @@ pub(super) const ROWS: &[Spec] = &[
             FIELDS,
         ]),
     Spec::write(Id::HSetEx, "hsetex", -6, Space::Elements, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(UPDATES)
         .reply(Reply::Integer)
-        .engine_version(2)
         .about(Group::Hash, "8.0.0")
         .summary("Writes hash fields, and can change their TTLs.")
         .complexity("O(fields given)")
@@ -180,14 +170,12 @@ pub(super) const ROWS: &[Spec] = &[
                 ],
             )
             .token("FIELDS"),
-        ])
-        .newer_form(3, newer_syntax::hsetex),
+        ]),
     Spec::write(Id::HGetDel, "hgetdel", -5, Space::RemovedElements, Effort::Short, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))])
         .reply(Reply::Array)
-        .engine_version(2)
         .about(Group::Hash, "8.0.0")
         .summary("Reads and removes hash fields.")
         .complexity(COMPLEXITY)

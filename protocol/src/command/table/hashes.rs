@@ -8,7 +8,6 @@ use crate::command::spec::{
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::HSet, "hset", -4, Space::Elements, Effort::Short, Shards::One)
         .member_step(2)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -27,7 +26,6 @@ pub(super) const ROWS: &[Spec] = &[
             .multiple(),
         ]),
     Spec::write(Id::HSetNx, "hsetnx", 4, Space::Elements, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::INSERT))])
@@ -63,7 +61,6 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::value("field", ArgType::String).multiple()]),
     Spec::write(Id::HMSet, "hmset", -4, Space::Elements, Effort::Short, Shards::One)
         .member_step(2)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -139,7 +136,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(fields)")
         .args(&[Arg::key("key", 0)]),
     Spec::write(Id::HIncrBy, "hincrby", 4, Space::Elements, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -154,7 +150,6 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("increment", ArgType::Integer),
         ]),
     Spec::write(Id::HIncrByFloat, "hincrbyfloat", 4, Space::Elements, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::HASH)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])

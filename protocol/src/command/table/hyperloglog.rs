@@ -1,7 +1,4 @@
 //! Rows of the HyperLogLog commands.
-//!
-//! Even the reads declare an engine version, because reads inside a transaction are logged and
-//! every replica must support them.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
@@ -18,8 +15,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::HyperLogLog, "2.8.9")
         .summary("Records elements in a HyperLogLog.")
         .complexity("O(elements given)")
-        .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).optional().multiple()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).optional().multiple()]),
     // Redis caches the count in the key, so its PFCOUNT may write. Ours is a pure read: a log entry
     // would cost more than recounting.
     Spec::read(Id::PfCount, "pfcount", -2, Effort::Keys, Shards::One)
@@ -32,8 +28,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::HyperLogLog, "2.8.9")
         .summary("Estimates how many distinct elements the given HyperLogLogs have seen.")
         .complexity("O(keys given)")
-        .args(&[Arg::key("key", 0).multiple()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0).multiple()]),
     Spec::write(Id::PfMerge, "pfmerge", -2, Space::Part, Effort::Keys, Shards::One)
         .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)
@@ -46,8 +41,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::HyperLogLog, "2.8.9")
         .summary("Writes the union of HyperLogLogs to a key.")
         .complexity("O(keys given)")
-        .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()])
-        .engine_version(2),
+        .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()]),
     Spec::write(Id::PfDebug, "pfdebug", 3, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::ADMIN))
         .acl(Categories::HYPERLOGLOG)
@@ -56,8 +50,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Inspects or converts a HyperLogLog's encoding.")
         .complexity("N/A")
         .syscmd()
-        .args(&[Arg::value("subcommand", ArgType::String), Arg::key("key", 0)])
-        .engine_version(2),
+        .args(&[Arg::value("subcommand", ArgType::String), Arg::key("key", 0)]),
     Spec::self_test(Id::PfSelfTest, "pfselftest", 1)
         .flags(Flags::ADMIN.or(Flags::MAY_REPLICATE))
         .acl(Categories::HYPERLOGLOG)
@@ -65,6 +58,5 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::HyperLogLog, "2.8.9")
         .summary("Checks the HyperLogLog implementation.")
         .complexity("N/A")
-        .syscmd()
-        .engine_version(2),
+        .syscmd(),
 ];

@@ -54,65 +54,46 @@ pub(super) const ROWS: &[Spec] = &[
         Effort::Count,
         Shards::One,
     )
-    .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
-    .engine_version(2),
+    .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))]),
     Spec::write(Id::InternalUnits, "_units", -4, Space::Units, Effort::Expired, Shards::One)
-        .changes(ChangedKeys::Any)
-        .engine_version(2),
+        .changes(ChangedKeys::Any),
     Spec::write(Id::InternalShardMap, "_shardmap", 2, Space::Units, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(2),
+        .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalLong, "_long", 3, Space::Root, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Any)
-        .engine_version(3),
+        .changes(ChangedKeys::Any),
     Spec::write(Id::InternalIndex, "_index", -3, Space::Indexed, Effort::Documents, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(3),
-    Spec::read(Id::InternalSearch, "_search", -5, Effort::Documents, Shards::One).engine_version(3),
+        .changes(ChangedKeys::Nothing),
+    Spec::read(Id::InternalSearch, "_search", -5, Effort::Documents, Shards::One),
     Spec::write(Id::InternalDatabase, "_database", -2, Space::Family, Effort::Keys, Shards::One)
-        .changes(ChangedKeys::Any)
-        .engine_version(3),
+        .changes(ChangedKeys::Any),
     Spec::write(Id::InternalArtifact, "_artifact", 4, Space::Part, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
-        .for_client()
-        .engine_version(3),
+        .for_client(),
     Spec::read(Id::InternalArtifactOf, "_artifactof", 2, Effort::Short, Shards::One)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
-        .for_client()
-        .engine_version(3),
+        .for_client(),
     Spec::write(Id::InternalUpgrade, "_upgrade", 1, Space::Root, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(4),
-    // `_slots` declares no engine version, because a new shard must serve it before upgrading to
-    // version 4. Nodes send it only after the first shard has upgraded.
+        .changes(ChangedKeys::Nothing),
     Spec::read(Id::InternalSlots, "_slots", 1, Effort::Short, Shards::One),
     Spec::write(Id::InternalVoid, "_void", 3, Space::Root, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(4),
-    // `_recall` and `_receipts` declare no engine version either, because a new shard must accept
-    // them before upgrading to version 4.
+        .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalRecall, "_recall", 4, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalReceipts, "_receipts", -3, Space::Deleted, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
-    Spec::read(Id::InternalName, "_name", 2, Effort::Short, Shards::One).engine_version(4),
+    Spec::read(Id::InternalName, "_name", 2, Effort::Short, Shards::One),
     Spec::write(Id::InternalNames, "_names", 3, Space::Names, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(4),
+        .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalTenant, "_tenant", -2, Space::Names, Effort::Keys, Shards::One)
-        .changes(ChangedKeys::Any)
-        .engine_version(4),
+        .changes(ChangedKeys::Any),
     Spec::write(Id::InternalUpgrade5, "_upgrade5", 1, Space::Root, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(5),
+        .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalPatch, "_patch", 4, Space::Patched, Effort::Steps, Shards::One)
         .flags(Flags::DENYOOM)
-        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
-        .engine_version(5),
+        .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))]),
     Spec::write(Id::InternalStep, "_step", 4, Space::Values, Effort::Short, Shards::One)
-        .changes(ChangedKeys::Nothing)
-        .engine_version(5),
+        .changes(ChangedKeys::Nothing),
     Spec::write(
         Id::InternalStoredPart,
         "_storedpart",
@@ -121,22 +102,18 @@ pub(super) const ROWS: &[Spec] = &[
         Effort::Expired,
         Shards::One,
     )
-    .changes(ChangedKeys::Any)
-    .engine_version(5),
-    Spec::read(Id::InternalPrepared, "_prepared", 1, Effort::Short, Shards::One).engine_version(5),
+    .changes(ChangedKeys::Any),
+    Spec::read(Id::InternalPrepared, "_prepared", 1, Effort::Short, Shards::One),
     Spec::read(Id::InternalVersion, "_version", -2, Effort::Short, Shards::One)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
-        .for_client()
-        .engine_version(5),
+        .for_client(),
     Spec::read(Id::InternalExport, "_export", -2, Effort::Keys, Shards::Split(Merge::ByKey))
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
-        .for_client()
-        .engine_version(5),
+        .for_client(),
     Spec::write(Id::InternalImport, "_import", 5, Space::Restored, Effort::Payload, Shards::One)
         .flags(Flags::DENYOOM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
-        .for_client()
-        .engine_version(5),
+        .for_client(),
     Spec::write(
         Id::InternalConsolidate,
         "_consolidate",
@@ -145,8 +122,7 @@ pub(super) const ROWS: &[Spec] = &[
         Effort::Short,
         Shards::One,
     )
-    .changes(ChangedKeys::Nothing)
-    .engine_version(5),
+    .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalUpgrade6, "_upgrade6", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(6),

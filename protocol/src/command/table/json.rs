@@ -27,7 +27,6 @@ const fn read(id: Id, name: &'static str, arity: i16, since: &'static str) -> Sp
     Spec::read(id, name, arity, Effort::Keys, Shards::One)
         .acl(Categories::JSON)
         .keys(READ_KEY)
-        .engine_version(3)
         .about(Group::Json, since)
         .complexity(BY_PATH)
 }
@@ -37,7 +36,6 @@ const fn shrink(id: Id, name: &'static str, arity: i16, since: &'static str) -> 
     Spec::write(id, name, arity, Space::Document, Effort::Paths, Shards::One)
         .acl(Categories::JSON)
         .keys(UPDATED_KEY)
-        .engine_version(3)
         .about(Group::Json, since)
         .complexity(BY_PATH)
 }

@@ -1,6 +1,5 @@
 //! Rows of the commands on keys of any type, and on whole databases.
 
-use crate::command::databases;
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;
@@ -8,7 +7,6 @@ use crate::command::spec::{
     Arg, ArgType, Begin, ByOption, Categories, ChangedKeys, DataFlow, Effort, Flags, Group,
     KeyFlags, KeySpec, Merge, Reply, Shards, Space, Spec, Timing,
 };
-use crate::compat::newer_syntax;
 
 /// The key flags of MIGRATE.
 const MIGRATED: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
@@ -226,7 +224,6 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::Copy, "copy", -3, Space::Copy, Effort::Keys, Shards::One)
         .across_shards(DataFlow::Value)
-        .newer_form(3, |argv| databases::references_extended_db(Id::Copy, argv))
         .flags(Flags::DENYOOM)
         .acl(Categories::KEYSPACE)
         .keys(&[
@@ -347,7 +344,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::value("index", ArgType::Integer)]),
     Spec::write(Id::SwapDb, "swapdb", 3, Space::Tables, Effort::Short, Shards::One)
-        .newer_form(3, |argv| databases::references_extended_db(Id::SwapDb, argv))
         .changes(ChangedKeys::Any)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
@@ -357,7 +353,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(clients that watch or block on their keys)")
         .args(&[Arg::value("index1", ArgType::Integer), Arg::value("index2", ArgType::Integer)]),
     Spec::write(Id::Move, "move", 3, Space::OtherDatabase, Effort::Keys, Shards::One)
-        .newer_form(3, |argv| databases::references_extended_db(Id::Move, argv))
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -451,8 +446,6 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
-        // Reads inside a transaction are logged, so every replica must support this command.
-        .engine_version(2)
         .about(Group::Generic, "2.6.0")
         .summary("Serialises a value for RESTORE.")
         .complexity("O(size of the value)")
@@ -462,9 +455,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Simple)
-        .engine_version(2)
-        .newer_form(3, newer_syntax::restore)
-        .extended_in_version(3)
         .about(Group::Generic, "2.6.0")
         .summary("Writes a key from a DUMP payload.")
         .complexity("O(size of the value), times log(members) for a sorted set")
@@ -491,12 +481,9 @@ pub(super) const ROWS: &[Spec] = &[
         Shards::One,
     )
     .flags(Flags::DENYOOM.or(Flags::ASKING))
-    .newer_form(3, newer_syntax::restore)
-    .extended_in_version(3)
     .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
     .keys(&[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))])
     .reply(Reply::Simple)
-    .engine_version(2)
     .about(Group::Server, "3.0.0")
     .syscmd()
     .summary("Like RESTORE, preceded by ASKING.")

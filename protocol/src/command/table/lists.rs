@@ -232,8 +232,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of("wherefrom", ENDS),
             Arg::one_of("whereto", ENDS),
             HOW_MANY,
-        ])
-        .engine_version(4),
+        ]),
     Spec::write(Id::RPopLPush, "rpoplpush", 3, Space::Moved, Effort::Short, Shards::One)
         .across_shards(DataFlow::Element)
         .flags(Flags::DENYOOM)
@@ -293,8 +292,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of("whereto", ENDS),
             Arg::value("timeout", ArgType::Double),
             HOW_MANY,
-        ])
-        .engine_version(4),
+        ]),
     Spec::blocking(Id::BRPopLPush, "brpoplpush", 4, Shards::One)
         .flags(Flags::DENYOOM)
         .acl(Categories::LIST)

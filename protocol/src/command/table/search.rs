@@ -5,7 +5,6 @@ use crate::command::spec::{
     Arg, ArgType, Categories, ChangedKeys, Effort, Flags, Group, Merge, Reply, Shards, Space, Spec,
     Timing,
 };
-use crate::compat::newer_syntax;
 
 const INDEX: Arg = Arg::value("index", ArgType::String);
 const ALIAS: Arg = Arg::value("alias", ArgType::String);
@@ -39,27 +38,22 @@ const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Ef
         .changes(ChangedKeys::Nothing)
         .flags(Flags::NOSCRIPT)
         .acl(Categories::SEARCH)
-        .engine_version(3)
         .reply(Reply::Simple)
 }
 
 /// A command that queries an index's documents.
 const fn query_index(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
-    Spec::read(id, name, arity, effort, Shards::All(Merge::Documents))
-        .acl(Categories::SEARCH)
-        .engine_version(3)
+    Spec::read(id, name, arity, effort, Shards::All(Merge::Documents)).acl(Categories::SEARCH)
 }
 
 /// Creates a row for a command that reads no documents, so that any shard can answer it.
 const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
     Spec::read(id, name, arity, Effort::Short, Shards::All(Merge::Catalogue))
         .acl(Categories::SEARCH)
-        .engine_version(3)
 }
 
 pub(super) const ROWS: &[Spec] = &[
     define(Id::FtCreate, "ft.create", -5, Space::Definition, Effort::Short)
-        .newer_form(4, newer_syntax::create)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
         .summary("Creates an index over hashes or documents.")
@@ -113,7 +107,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[ALIAS]),
     look_up(Id::FtAliasList, "ft.aliaslist", 2)
-        .engine_version(4)
         .about(Group::Search, "8.10.0")
         .reply(Reply::Array)
         .summary("Lists an index's aliases.")
@@ -121,7 +114,6 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[INDEX]),
     define(Id::FtSynUpdate, "ft.synupdate", -4, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
-        .engine_version(4)
         .about(Group::Search, "1.2.0")
         .summary("Adds terms to a group of synonyms.")
         .complexity("O(N) where N is the number of the index's synonyms.")
@@ -132,7 +124,6 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("term", ArgType::String).multiple(),
         ]),
     look_up(Id::FtSynDump, "ft.syndump", 2)
-        .engine_version(4)
         .about(Group::Search, "1.2.0")
         .reply(Reply::Map)
         .summary("Returns the synonyms of an index, each with its groups.")

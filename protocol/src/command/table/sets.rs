@@ -149,8 +149,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             Arg::flag("approx", "APPROX").optional(),
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
-        ])
-        .engine_version(4),
+        ]),
     Spec::read(Id::SDiffCard, "sdiffcard", -3, Effort::Keys, Shards::One)
         .across_shards(DataFlow::Compute)
         .flags(Flags::MOVABLEKEYS)
@@ -164,8 +163,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
             Arg::value("limit", ArgType::Integer).token("LIMIT").optional(),
-        ])
-        .engine_version(4),
+        ]),
     Spec::write(Id::SInterStore, "sinterstore", -3, Space::Computed, Effort::Keys, Shards::One)
         .across_shards(DataFlow::Store)
         .flags(Flags::DENYOOM)

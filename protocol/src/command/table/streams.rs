@@ -7,7 +7,6 @@ use crate::command::spec::{
     Arg, ArgType, Begin, Categories, Effort, Find, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
     Space, Spec, Timing,
 };
-use crate::compat::newer_syntax;
 
 /// The keys after STREAMS: the first half of the remaining arguments. The second half is their ids.
 const fn streams_key_spec(from: i16) -> KeySpec {
@@ -91,11 +90,8 @@ pub(super) const ROWS: &[Spec] = &[
             "O(1 + entries trimmed)",
         )
         .history(&[("6.2.0", "New: `NOMKSTREAM`, `MINID`, `LIMIT`."), ("7.0.0", "New: `<ms>-*`."), REFERENCES_ADDED])
-        .args(&[Arg::key("key", 0), Arg::flag("nomkstream", "NOMKSTREAM").since("6.2.0").optional(), REFERENCES, PRODUCER, TRIM.optional(), Arg::one_of("id_or_auto", &[Arg::flag("auto_id", "*"), ID]), Arg::block("field_value", &[Arg::value("field", ArgType::String), Arg::value("value", ArgType::String)]).multiple()])
-        .engine_version(2)
-        .newer_form(3, newer_syntax::xadd),
+        .args(&[Arg::key("key", 0), Arg::flag("nomkstream", "NOMKSTREAM").since("6.2.0").optional(), REFERENCES, PRODUCER, TRIM.optional(), Arg::one_of("id_or_auto", &[Arg::flag("auto_id", "*"), ID]), Arg::block("field_value", &[Arg::value("field", ArgType::String), Arg::value("value", ArgType::String)]).multiple()]),
     Spec::read(Id::XLen, "xlen", 2, Effort::Short, Shards::One)
-        .engine_version(2)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO)])
@@ -105,7 +101,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::XRange, "xrange", -4, Effort::Keys, Shards::One)
-        .engine_version(2)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
@@ -117,7 +112,6 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.2.0", "A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), COUNT]),
     Spec::read(Id::XRevRange, "xrevrange", -4, Effort::Keys, Shards::One)
-        .engine_version(2)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Array)
@@ -138,8 +132,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(IDs given)",
         )
-        .args(&[Arg::key("key", 0), ID.multiple()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), ID.multiple()]),
     Spec::write(Id::XTrim, "xtrim", -4, Space::Part, Effort::Short, Shards::One)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -154,9 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
             ("6.2.0", "New: `MINID`, `LIMIT`."),
             REFERENCES_ADDED,
         ])
-        .args(&[Arg::key("key", 0), TRIM, REFERENCES])
-        .engine_version(2)
-        .newer_form(3, newer_syntax::has_reference_option),
+        .args(&[Arg::key("key", 0), TRIM, REFERENCES]),
     Spec::read(Id::XRead, "xread", -4, Effort::Keys, Shards::One)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
@@ -168,12 +159,8 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(streams given + entries returned)",
         )
-        .args(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, STREAMS])
-        .engine_version(2)
-        .newer_form(3, newer_syntax::newest_read)
-        .newer_form(4, newer_syntax::capped_read),
+        .args(&[COUNT, MAXCOUNT, MAXSIZE, BLOCK, STREAMS]),
     Spec::write(Id::XReadGroup, "xreadgroup", -7, Space::Groups, Effort::Deliveries, Shards::One)
-        .extended_in_version(3)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
         .keys(&[streams_key_spec(4)])
@@ -184,10 +171,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(streams given + entries returned)",
         )
-        .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, MAXCOUNT, MAXSIZE, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS])
-        .engine_version(2)
-        .newer_form(3, newer_syntax::claiming_read)
-        .newer_form(4, |argv| newer_syntax::reads_for_long_name(argv) || newer_syntax::capped_read(argv)),
+        .args(&[Arg::block("group_consumer", &[GROUP, CONSUMER]).token("GROUP"), COUNT, MAXCOUNT, MAXSIZE, BLOCK, Arg::value("min-idle-time", ArgType::Integer).token("CLAIM").optional(), Arg::flag("noack", "NOACK").optional(), STREAMS]),
     Spec::write(Id::XAck, "xack", -4, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -198,8 +182,7 @@ pub(super) const ROWS: &[Spec] = &[
             "Marks a group's pending entries as processed.",
         )
         .complexity("O(IDs given)")
-        .args(&[Arg::key("key", 0), GROUP, ID.multiple()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP, ID.multiple()]),
     Spec::write(Id::XAckDel, "xackdel", -6, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -208,8 +191,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Stream, "8.2.0")
         .summary("Combines XACK and XDELEX.")
         .complexity("O(IDs given)")
-        .args(&[Arg::key("key", 0), GROUP, REFERENCES, IDS])
-        .engine_version(3),
+        .args(&[Arg::key("key", 0), GROUP, REFERENCES, IDS]),
     Spec::write(Id::XCfgSet, "xcfgset", -2, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -222,8 +204,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::value("idmp-duration", ArgType::Integer).token("IDMP-DURATION").optional(),
             Arg::value("idmp-maxsize", ArgType::Integer).token("IDMP-MAXSIZE").optional(),
-        ])
-        .engine_version(3),
+        ]),
     Spec::write(Id::XDelEx, "xdelex", -5, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -234,8 +215,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(IDs given)",
         )
-        .args(&[Arg::key("key", 0), REFERENCES, IDS])
-        .engine_version(3),
+        .args(&[Arg::key("key", 0), REFERENCES, IDS]),
     Spec::write(Id::XNack, "xnack", -7, Space::Groups, Effort::Deliveries, Shards::One)
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
@@ -260,10 +240,8 @@ pub(super) const ROWS: &[Spec] = &[
             IDS,
             Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(),
             Arg::flag("force", "FORCE").optional(),
-        ])
-        .engine_version(3),
+        ]),
     Spec::read(Id::XPending, "xpending", -3, Effort::Keys, Shards::One)
-        .engine_version(2)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
@@ -278,7 +256,6 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.2.0", "New: `IDLE`. A bound may be exclusive.")])
         .args(&[Arg::key("key", 0), GROUP, Arg::block("filters", &[Arg::value("min-idle-time", ArgType::Integer).token("IDLE").since("6.2.0").optional(), Arg::value("start", ArgType::String), Arg::value("end", ArgType::String), Arg::value("count", ArgType::Integer), CONSUMER.optional()]).optional()]),
     Spec::write(Id::XClaim, "xclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
-        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -289,10 +266,8 @@ pub(super) const ROWS: &[Spec] = &[
             "Reassigns the given pending entries to a consumer.",
         )
         .complexity("O(log(pending entries)) per ID")
-        .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), ID.multiple(), Arg::value("ms", ArgType::Integer).token("IDLE").optional(), Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("TIME").optional(), Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(), Arg::flag("force", "FORCE").optional(), Arg::flag("justid", "JUSTID").optional(), ID.token("LASTID").optional()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), ID.multiple(), Arg::value("ms", ArgType::Integer).token("IDLE").optional(), Arg::value("unix-time-milliseconds", ArgType::UnixTime).token("TIME").optional(), Arg::value("count", ArgType::Integer).token("RETRYCOUNT").optional(), Arg::flag("force", "FORCE").optional(), Arg::flag("justid", "JUSTID").optional(), ID.token("LASTID").optional()]),
     Spec::write(Id::XAutoClaim, "xautoclaim", -6, Space::Groups, Effort::Deliveries, Shards::One)
-        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(3)))
         .flags(Flags::FAST)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))])
@@ -304,8 +279,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .complexity("O(COUNT)")
         .history(&[("7.0.0", "The reply also lists pending IDs whose entries are gone.")])
-        .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), Arg::value("start", ArgType::String), COUNT, Arg::flag("justid", "JUSTID").optional()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP, CONSUMER, Arg::value("min-idle-time", ArgType::String), Arg::value("start", ArgType::String), COUNT, Arg::flag("justid", "JUSTID").optional()]),
     Spec::write(Id::XSetId, "xsetid", -3, Space::Groups, Effort::Short, Shards::One)
         .flags(Flags::DENYOOM.or(Flags::FAST))
         .acl(Categories::STREAM)
@@ -315,15 +289,13 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Overwrites a stream's last ID and counters.")
         .complexity("O(1)")
         .history(&[("7.0.0", "New: `entries_added`, `max_deleted_entry_id`.")])
-        .args(&[Arg::key("key", 0), Arg::value("last-id", ArgType::String), Arg::value("entries_added", ArgType::Integer).token("ENTRIESADDED").since("7.0.0").optional(), Arg::value("max_deleted_entry_id", ArgType::String).token("MAXDELETEDID").since("7.0.0").optional()])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), Arg::value("last-id", ArgType::String), Arg::value("entries_added", ArgType::Integer).token("ENTRIESADDED").since("7.0.0").optional(), Arg::value("max_deleted_entry_id", ArgType::String).token("MAXDELETEDID").since("7.0.0").optional()]),
     Spec::server(Id::XGroup, "xgroup", -2, Timing::InOrder, Shards::Node)
         .about(Group::Stream, "5.0.0")
         .summary("Manages consumer groups.")
         .complexity("See each subcommand.")
         .help(help::XGROUP),
     Spec::write(Id::XGroupCreate, "xgroup|create", -5, Space::Groups, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .within(Id::XGroup)
         .flags(Flags::DENYOOM)
         .acl(Categories::STREAM)
@@ -333,10 +305,8 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Adds a group that reads after a given ID.")
         .complexity("O(1)")
         .history(&[("7.0.0", "New: `entries_read`.")])
-        .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, Arg::flag("mkstream", "MKSTREAM").optional(), ENTRIES_READ])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, Arg::flag("mkstream", "MKSTREAM").optional(), ENTRIES_READ]),
     Spec::write(Id::XGroupCreateConsumer, "xgroup|createconsumer", 5, Space::Groups, Effort::Short, Shards::One)
-        .newer_form(4, |argv| newer_syntax::is_long_consumer(argv.get(4)))
         .within(Id::XGroup)
         .flags(Flags::DENYOOM)
         .acl(Categories::STREAM)
@@ -345,8 +315,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Stream, "6.2.0")
         .summary("Adds a consumer to a group.")
         .complexity("O(1)")
-        .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME]),
     Spec::write(Id::XGroupDelConsumer, "xgroup|delconsumer", 5, Space::Groups, Effort::Deliveries, Shards::One)
         .within(Id::XGroup)
         .acl(Categories::STREAM)
@@ -355,8 +324,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Stream, "5.0.0")
         .summary("Removes a consumer with its pending entries.")
         .complexity("O(1)")
-        .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP_NAME, CONSUMER_NAME]),
     Spec::write(Id::XGroupDestroy, "xgroup|destroy", 4, Space::Groups, Effort::Deliveries, Shards::One)
         .within(Id::XGroup)
         .acl(Categories::STREAM)
@@ -367,8 +335,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(pending entries)",
         )
-        .args(&[Arg::key("key", 0), GROUP_NAME])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP_NAME]),
     Spec::server(Id::XGroupHelp, "xgroup|help", 2, Timing::InOrder, Shards::Node)
         .within(Id::XGroup)
         .flags(Flags::LOADING.or(Flags::STALE))
@@ -378,7 +345,6 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::write(Id::XGroupSetId, "xgroup|setid", -5, Space::Groups, Effort::Short, Shards::One)
-        .extended_in_version(3)
         .within(Id::XGroup)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RW.or(KeyFlags::UPDATE))])
@@ -387,8 +353,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Moves a group's read position.")
         .complexity("O(1)")
         .history(&[("7.0.0", "New: `entries_read`.")])
-        .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, ENTRIES_READ])
-        .engine_version(2),
+        .args(&[Arg::key("key", 0), GROUP_NAME, ID_OR_LAST, ENTRIES_READ]),
     Spec::server(Id::XInfo, "xinfo", -2, Timing::InOrder, Shards::Node)
         .about(Group::Stream, "5.0.0")
         .summary("Inspects streams.")
@@ -396,7 +361,6 @@ pub(super) const ROWS: &[Spec] = &[
         .help(help::XINFO),
     Spec::read(Id::XInfoConsumers, "xinfo|consumers", 4, Effort::Keys, Shards::One)
         .uses_access_metadata()
-        .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -408,7 +372,6 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("7.2.0", "New: `inactive`.")])
         .args(&[Arg::key("key", 0), GROUP_NAME]),
     Spec::read(Id::XInfoGroups, "xinfo|groups", 3, Effort::Keys, Shards::One)
-        .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -428,7 +391,6 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)"),
     Spec::read(Id::XInfoStream, "xinfo|stream", -3, Effort::Keys, Shards::One)
         .uses_access_metadata()
-        .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
@@ -439,32 +401,3 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("6.0.0", "New: `FULL`."), ("7.0.0", "New: `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read`, `lag`."), ("7.2.0", "New: `active-time`. `seen-time` counts unsuccessful attempts too.")])
         .args(&[Arg::key("key", 0), Arg::block("full", &[COUNT]).token("FULL").optional()]),
 ];
-
-#[cfg(test)]
-mod tests {
-    use crate::command::resolve;
-    use crate::resp::Argv;
-
-    #[test]
-    fn newer_options_are_distinguished_from_data() {
-        for (command, version) in [
-            ("XADD s * f v", 2),
-            ("XADD s * DELREF ACKED", 2),
-            ("XADD s NOMKSTREAM MAXLEN ~ 5 LIMIT 7 1-1 KEEPREF v", 2),
-            ("XADD s MINID acked * f v", 2),
-            ("XADD s MAXLEN ~ 5 LIMIT 7 acked * f v", 3),
-            ("XADD s KEEPREF NOMKSTREAM * f v", 3),
-            ("XTRIM s MAXLEN = 5", 2),
-            ("XTRIM s MAXLEN = 5 DELREF", 3),
-            ("XREADGROUP GROUP CLAIM c STREAMS CLAIM >", 2),
-            ("XREADGROUP NOACK COUNT 5 GROUP g c CLAIM 5 STREAMS s >", 3),
-            ("XREADGROUP GROUP g c BLOCK 5 CLAIM 5 STREAMS s >", 3),
-            ("XREADGROUP GROUP g c GROUP g GROUP", 2),
-        ] {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            let argv = Argv::from(&words[..]);
-            let spec = resolve(argv).unwrap();
-            assert_eq!(spec.engine_version_of(argv), version, "{command}");
-        }
-    }
-}

@@ -6,7 +6,6 @@ use crate::command::spec::{
     Arg, ArgCondition, ArgType, ByOption, Categories, DataFlow, Effort, Flags, Group, KeyFlags,
     KeySpec, Merge, Reply, Shards, Space, Spec,
 };
-use crate::compat::newer_syntax;
 
 const IFEQ: Arg = Arg::value("ifeq-value", ArgType::String).token("IFEQ");
 const IFNE: Arg = Arg::value("ifne-value", ArgType::String).token("IFNE");
@@ -65,7 +64,6 @@ pub(super) const ROWS: &[Spec] = &[
             ("7.0.0", "`NX` may be combined with `GET`."),
             ("8.4.0", "New: `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`."),
         ])
-        .newer_form(3, newer_syntax::set)
         .args(&[
             Arg::key("key", 0),
             Arg::value("value", ArgType::String),
@@ -124,7 +122,6 @@ pub(super) const ROWS: &[Spec] = &[
             otherwise: KeyFlags::RW.or(KeyFlags::DELETE),
         })])
         .reply(Reply::Integer)
-        .engine_version(3)
         .about(Group::String, "8.4.0")
         .summary("Removes a key, optionally only if its value or digest passes a test.")
         .complexity("O(1), or O(value length) to compare a digest")
@@ -137,7 +134,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RM.or(KeyFlags::DELETE))])
         .reply(Reply::Integer)
-        .engine_version(3)
         .about(Group::String, "9.0.0")
         .summary("Removes a key that holds the given string.")
         .complexity("O(1)")
@@ -256,7 +252,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::counted_pairs(1, KeyFlags::OW.or(KeyFlags::UPDATE))])
         .reply(Reply::Integer)
-        .engine_version(3)
         .about(Group::String, "8.4.0")
         .summary("Like MSET, with an optional condition and one TTL for all keys.")
         .complexity("O(keys given)")
@@ -300,8 +295,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        // Reads inside a transaction are logged, so every replica must support this command.
-        .engine_version(3)
         .about(Group::String, "8.4.0")
         .summary("Hashes a string with XXH3.")
         .complexity("O(value length)")
@@ -356,7 +349,6 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
         .reply(Reply::Array)
-        .engine_version(3)
         .about(Group::String, "8.8.0")
         .summary("Adds to a counter, and can change its TTL; a missing key counts as 0.")
         .complexity("O(1)")

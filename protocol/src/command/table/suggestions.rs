@@ -17,7 +17,6 @@ const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     Spec::read(id, name, arity, effort, Shards::One)
         .acl(Categories::SEARCH)
         .keys(READ)
-        .engine_version(4)
         .about(Group::Suggestion, "1.0.0")
 }
 
@@ -25,7 +24,6 @@ const fn write(id: Id, name: &'static str, arity: i16, space: Space) -> Spec {
     Spec::write(id, name, arity, space, Effort::Short, Shards::One)
         .acl(Categories::SEARCH)
         .keys(UPDATED)
-        .engine_version(4)
         .about(Group::Suggestion, "1.0.0")
         .complexity("O(log N)")
 }

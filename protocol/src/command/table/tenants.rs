@@ -3,7 +3,6 @@
 use crate::command::help;
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{Arg, ArgType, Flags, Group, Reply, Shards, Spec, Timing};
-use crate::compat::Rule;
 
 /// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
@@ -29,7 +28,6 @@ const fn sub(id: Id, name: &'static str, arity: i16, reply: Reply) -> Spec {
     Spec::server(id, name, arity, Timing::InOrder, Shards::Node)
         .within(Id::Tenant)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
-        .engine_version(Rule::DatabaseNames.since())
         .reply(reply)
         .about(Group::Cairn, SINCE)
         .complexity("O(1)")

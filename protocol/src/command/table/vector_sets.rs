@@ -23,16 +23,12 @@ const UPDATED: &[KeySpec] =
     &[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))];
 
 const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
-    Spec::read(id, name, arity, effort, Shards::One)
-        .keys(READ)
-        .engine_version(4)
-        .about(Group::VectorSet, "8.0.0")
+    Spec::read(id, name, arity, effort, Shards::One).keys(READ).about(Group::VectorSet, "8.0.0")
 }
 
 const fn write(id: Id, name: &'static str, arity: i16, space: Space) -> Spec {
     Spec::write(id, name, arity, space, Effort::Short, Shards::One)
         .keys(UPDATED)
-        .engine_version(4)
         .about(Group::VectorSet, "8.0.0")
         .complexity("O(log N)")
 }

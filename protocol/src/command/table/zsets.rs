@@ -5,7 +5,6 @@ use crate::command::spec::{
     Arg, ArgType, Categories, DataFlow, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
     Space, Spec,
 };
-use crate::compat::newer_syntax;
 
 const READS: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))];
 const REMOVES: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::DELETE))];
@@ -454,7 +453,6 @@ pub(super) const ROWS: &[Spec] = &[
             "O(members of all inputs + results * log(results))",
         )
         .history(&[COUNT_ADDED])
-        .newer_form(3, newer_syntax::counting_store)
         .args(&[
             Arg::key("destination", 0),
             Arg::value("numkeys", ArgType::Integer),
@@ -471,7 +469,6 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Like ZINTER, but writes the result to a key.")
         .complexity(INTER_COST)
         .history(&[COUNT_ADDED])
-        .newer_form(3, newer_syntax::counting_store)
         .args(&[
             Arg::key("destination", 0),
             Arg::value("numkeys", ArgType::Integer),

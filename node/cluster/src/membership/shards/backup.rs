@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use cairn_host::backoff::Backoff;
 use cairn_host::{clock, entropy};
 use cairn_protocol::Cause;
-use cairn_protocol::cluster::forward::{BACKUP, BackupStep, PeerRequest};
+use cairn_protocol::cluster::forward::{BackupStep, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -289,10 +289,10 @@ impl BackupSource {
         let request = Request::Forward(PeerRequest::Backup { id, step }.into());
         let call = Call { to, class: Class::Snapshot, shard, request, deadline };
         match transport.call(call).await.map_err(|error| error.to_string())? {
-            Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & BACKUP != 0 => {
+            Reply::Forward(Forwarded::Done { count, payload, .. }) => {
                 Ok((count > 0).then(|| payload.to_vec()))
             }
-            _ => Err(format!("node {to} has not been upgraded yet")),
+            _ => Err(format!("node {to} sent an invalid reply")),
         }
     }
 }

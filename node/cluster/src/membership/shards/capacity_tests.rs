@@ -47,7 +47,7 @@ impl Model {
             shards.chain([(ShardId::FIRST, seen.nodes.keys().copied().collect())])
         {
             let slots = counts.get(&shard).map_or(0, |count| *count as u64);
-            let (bytes, slots, members) = (slots * self.slot_bytes, Some(slots), voters.clone());
+            let (bytes, members) = (slots * self.slot_bytes, voters.clone());
             seen.led.insert(
                 shard,
                 ShardStatus { voters, members, bytes, slots, ..ShardStatus::default() },
@@ -91,7 +91,7 @@ impl Model {
 
     fn reshard(&mut self, count: usize) -> Result<(), String> {
         let seen = self.view();
-        reshard(&mut self.map, &seen, count, true)?;
+        reshard(&mut self.map, &seen, count)?;
         self.settle();
         assert_eq!(self.map.shards.len(), count);
         Ok(())
@@ -160,17 +160,6 @@ fn a_full_cluster_splits_and_merges_in_place_until_shards_would_not_fit() {
 }
 
 #[test]
-fn older_builds_see_no_merge_and_no_uneven_split() {
-    let mut model = Model::new(1, &[2; 4]);
-    assert_eq!(model.reshard(4), Ok(()));
-    model.fill();
-    let seen = model.view();
-    assert!(reshard(&mut model.map, &seen, 3, false).is_err_and(|why| why.contains("upgraded")));
-    assert_eq!(reshard(&mut model.map, &seen, 5, false), Ok(()));
-    assert!(model.map.splits.is_empty());
-}
-
-#[test]
 fn a_split_during_a_migration_counts_the_keys_that_have_yet_to_arrive() {
     for (data_gib, fits) in [(2, true), (7, false)] {
         let mut model = Model::new(1, &[2; 4]);
@@ -181,7 +170,7 @@ fn a_split_during_a_migration_counts_the_keys_that_have_yet_to_arrive() {
         // All four shards are still empty.
         let seen = model.view();
         model.map.rebalance();
-        let outcome = reshard(&mut model.map, &seen, 5, true);
+        let outcome = reshard(&mut model.map, &seen, 5);
         assert_eq!(outcome.is_ok(), fits, "{data_gib} GiB: {outcome:?}");
     }
 }

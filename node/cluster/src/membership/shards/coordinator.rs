@@ -13,7 +13,6 @@ use cairn_protocol::cluster::forward::{ORDER, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{ShardMap, ShardedDatabases};
 use cairn_raft::runtime::Instant;
@@ -87,7 +86,6 @@ impl AdminCommand {
             AdminCommand::Shards(count, databases) => {
                 let count = count.map_or_else(|| "auto".to_owned(), |count| count.to_string());
                 match databases.bits() {
-                    // Older builds accept no third word.
                     0 => format!("shards {count}"),
                     bits => format!("shards {count} {bits}"),
                 }
@@ -205,10 +203,6 @@ impl ShardManager {
         map.is_auto.unwrap_or(self.settings.auto_shards)
     }
 
-    pub(super) fn is_elastic(&self) -> bool {
-        self.shards.first().replica().supports(Rule::ElasticShards)
-    }
-
     async fn create_initial_shards(&self) {
         let first = self.shards.first().replica();
         let is_empty = || {
@@ -218,9 +212,9 @@ impl ShardManager {
         };
         let has_no_snapshots = || first.read().store().snapshots().is_ok_and(|all| all.is_empty());
         let command = match self.settings.auto_shards {
-            true if self.is_elastic() && has_no_snapshots() => AdminCommand::resharding(None),
+            true if has_no_snapshots() => AdminCommand::resharding(None),
             // A number applies to a new cluster even if a client has already written to it.
-            false if first.supports(Rule::Sharding) && (self.settings.is_new || is_empty()) => {
+            false if self.settings.is_new || is_empty() => {
                 AdminCommand::resharding(Some(self.settings.shards))
             }
             _ => return,
@@ -281,9 +275,11 @@ impl ShardManager {
         if self.peers.is_none() {
             return lines;
         }
-        let may_discard = self.settings.discards_lost_shards && self.is_elastic();
-        let lost =
-            may_discard.then(|| self.orphaned_shards(map, &seen)).filter(|it| !it.is_empty());
+        let lost = self
+            .settings
+            .discards_lost_shards
+            .then(|| self.orphaned_shards(map, &seen))
+            .filter(|it| !it.is_empty());
         if let Some(lost) = delayed.discard.after(STATUS_MAX_AGE, now, lost) {
             lines.extend(lost_shards::replace(map, &seen, &lost));
         }
@@ -301,7 +297,7 @@ impl ShardManager {
         seen: &ClusterView,
         pending: &mut Pending<usize>,
     ) -> Option<String> {
-        if !self.is_auto(map) || !self.is_elastic() {
+        if !self.is_auto(map) {
             return None;
         }
         map.is_auto = Some(true);
@@ -316,7 +312,7 @@ impl ShardManager {
         }
         let delay = if wanted < count { MERGE_DELAY } else { DEBOUNCE };
         pending.after(delay, self.now(), is_due.then_some(wanted))?;
-        reshard::reshard(map, seen, wanted, true).ok()?;
+        reshard::reshard(map, seen, wanted).ok()?;
         Some(format!("resharding automatically from {count} to {wanted} shards"))
     }
 
@@ -446,12 +442,9 @@ impl ShardManager {
         let request = Request::Forward(PeerRequest::Admin(text.into()).into());
         let (class, shard) = (Class::Replication, ShardId::FIRST);
         Ok(match transport.call(Call { to, class, shard, request, deadline }).await? {
-            Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & ORDER != 0 => {
+            Reply::Forward(Forwarded::Done { count, payload, .. }) => {
                 let text = String::from_utf8_lossy(&payload).into_owned();
                 Some(if count == 0 { Ok(text) } else { Err(text) })
-            }
-            Reply::Forward(Forwarded::Done { .. }) => {
-                Some(Err(format!("node {to} has not been upgraded yet")))
             }
             _ => None,
         })
@@ -469,11 +462,11 @@ impl ShardManager {
         } else if let Some(request) = OperationRequest::decode(text) {
             match self.coordinate(&request).await {
                 Ok(()) => Ok("OK".to_owned()),
-                Err(Failure::Deposed) if request.can_be_retried() => return None,
+                Err(Failure::Deposed) => return None,
                 Err(failure) => Err(failure.into_text()),
             }
         } else {
-            Err("the node that steers is of a build that does not know this".to_owned())
+            Err("the coordinator's release does not have this command".to_owned())
         };
         let (count, text) = done.map_or_else(|text| (1, text), |text| (0, text));
         Some(Reply::Forward(Forwarded::Done { count, flags: ORDER, payload: text.into() }))
@@ -481,16 +474,6 @@ impl ShardManager {
 
     async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
         match command {
-            AdminCommand::Shards(count @ Some(_), databases) if databases.bits() == 0 => {
-                self.reshard(count, databases).await
-            }
-            AdminCommand::Shards(..)
-            | AdminCommand::Discard(_)
-            | AdminCommand::ShardDatabase(_)
-                if !self.is_elastic() =>
-            {
-                Err("other nodes have not been upgraded yet".to_owned())
-            }
             AdminCommand::Shards(count, databases) => self.reshard(count, databases).await,
             AdminCommand::ShardDatabase(db) => {
                 let running = self.lock_operations().await.map_err(Failure::into_text)?;
@@ -599,16 +582,13 @@ impl ShardManager {
         seen: &ClusterView,
         count: usize,
     ) -> Result<String, String> {
-        if !self.shards.first().replica().supports(Rule::Sharding) {
-            return Err("other nodes have not been upgraded yet".to_owned());
-        }
         if self.is_auto(map) {
             map.is_auto = Some(false);
             if count > 0 && count == plan::shard_count(map) {
                 return Ok(format!("the number of shards stays at {count}"));
             }
         }
-        reshard::reshard(map, seen, count, self.is_elastic())?;
+        reshard::reshard(map, seen, count)?;
         Ok(format!("resharding to {count} shards"))
     }
 
@@ -699,7 +679,7 @@ fn enable_auto(map: &mut ShardMap, seen: &ClusterView) -> Result<String, String>
     const ENABLED: &str = "the number of shards now follows the data";
     map.is_auto = Some(true);
     let wanted = auto_sharding::wanted_count(map, seen);
-    match reshard::reshard(map, seen, wanted, true) {
+    match reshard::reshard(map, seen, wanted) {
         Ok(()) => Ok(format!("{ENABLED}: resharding to {wanted} shards")),
         // Unsharded data has no map that could store the setting.
         Err(why) if map.shards.is_empty() => Err(why),

@@ -70,13 +70,10 @@ impl ShardManager {
                     Err(format!("the data is sharded already: use `cairn cluster shard-db {db}`"))
                 });
         }
-        let (first, is_elastic) = (self.shards.first().replica(), self.is_elastic());
+        let first = self.shards.first().replica();
         let (spare_bytes, engine) = (first.location().import_space_bytes(), first.read());
         let view = engine.store().view();
         for db in requested.union(self.settings.sharded_databases).others() {
-            if !is_elastic {
-                return Err("other nodes have not been upgraded yet".to_owned());
-            }
             if !is_shardable(&view, Db(db)).map_err(|error| error.to_string())? {
                 return Err(not_shardable(db));
             }

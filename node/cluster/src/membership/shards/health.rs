@@ -83,8 +83,7 @@ impl ShardManager {
         let shard = replica.shard();
         let is_leader_unhealthy = || {
             let (leader, _) = self.statuses.shard_status(shard)?;
-            self.statuses
-                .with_report(leader, |_, status| Some(!status.healthy.as_ref()?.contains(&shard)))?
+            self.statuses.with_report(leader, |_, status| !status.healthy.contains(&shard))
         };
         self.has_leader(replica) && (replica.leads() || is_leader_unhealthy() != Some(true))
     }
@@ -256,10 +255,7 @@ impl ShardManager {
             (self.shards.table(), self.local_view(), self.statuses.all());
         reports.retain(|node, (at, _)| *at >= since && seen.nodes.contains_key(node));
         let group = |shard: ShardId, placed: BTreeSet<NodeId>| {
-            // An older build does not say which of its replicas are healthy.
-            let healthy = reports.iter().filter(|(_, (_, status))| {
-                status.healthy.as_ref().is_none_or(|healthy| healthy.contains(&shard))
-            });
+            let healthy = reports.iter().filter(|(_, (_, status))| status.healthy.contains(&shard));
             let healthy = healthy.map(|(node, _)| *node).collect();
             let mut claims = reports.values().filter_map(|(_, status)| status.leads.get(&shard));
             let Some(led) = claims.find(|led| !led.is_quorum_lost) else {

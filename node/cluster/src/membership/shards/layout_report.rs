@@ -147,7 +147,7 @@ impl ShardManager {
             "bytes": led.as_ref().map(|led| led.bytes),
             "limit_bytes": led.as_ref().map(|led| led.limit_bytes),
             "slots": units.slots,
-            "slots_held": last.as_ref().and_then(|last| last.slots).unwrap_or(units.slots_before),
+            "slots_held": last.as_ref().map_or(units.slots_before, |last| last.slots),
             "databases": units.databases,
             "coming": units.incoming,
             "leaving": leaving.map_or(units.leaving, |last| last.leaving),

@@ -203,9 +203,7 @@ impl ShardManager {
     /// Tells a replica which engine version the whole cluster supports. Support within its own
     /// group is not enough, since any node may join that group.
     fn propagate_upgrade(&self, replica: &Replica) {
-        if let Some(version) = self.shards.first().replica().switched_version() {
-            replica.record_cluster_version(version);
-        }
+        replica.record_cluster_version(self.shards.first().replica().engine_version());
     }
 
     /// Spawns a replica's background tasks, once.

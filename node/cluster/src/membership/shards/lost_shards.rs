@@ -24,7 +24,7 @@ pub(super) fn replace(
     let mut situation = seen.placement_state(map);
     situation.shards.retain(|shard, _| !lost.contains(shard));
     // Only shards that serve slots have current index definitions.
-    let has_slots = |shard: &ShardId| seen.led.get(shard).is_none_or(|led| led.slots != Some(0));
+    let has_slots = |shard: &ShardId| seen.led.get(shard).is_none_or(|led| led.slots > 0);
     let empty = plan::empty_shards(map);
     let survivors = situation.shards.keys().copied().filter(|shard| !empty.contains(shard));
     let mut donors: Vec<ShardId> = survivors.filter(has_slots).collect();

@@ -277,7 +277,7 @@ impl World {
         self.change_map(|map, seen| {
             let (before, mut seen) = (map.clone(), seen.clone());
             seen.led.values_mut().for_each(|led| led.bytes = u64::from(is_full) << 30);
-            match reshard(map, &seen, count, true) {
+            match reshard(map, &seen, count) {
                 Ok(()) => assert_eq!(plan::shard_count(map), count),
                 Err(_) => assert_eq!(*map, before),
             }

@@ -7,7 +7,6 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 use super::plan::empty_shards;
 use super::{AdminCommand, ShardManager, safe_to_stop};
-use crate::compat;
 
 /// How long to retry before refusing: the shards that a dead member led may be electing.
 const REELECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,11 +28,7 @@ impl ShardManager {
             }
         }
         // The coordinator checks one removal at a time: two that are each safe may not be safe together.
-        match self.submit_admin(AdminCommand::Remove(node)).await {
-            Err(why) if compat::is_unknown_admin_command(&why) => self.remove_checked(node).await,
-            removed => removed,
-        }
-        .map(drop)
+        self.submit_admin(AdminCommand::Remove(node)).await.map(drop)
     }
 
     pub(super) async fn remove_checked(&self, node: NodeId) -> Result<String, String> {

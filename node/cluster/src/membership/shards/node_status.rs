@@ -40,7 +40,7 @@ pub struct ShardStatus {
     pub is_quorum_lost: bool,
     /// Data size counted against the limit.
     pub bytes: u64,
-    /// The sizes of databases 0 to 15; empty from an older build.
+    /// The sizes of databases 0 to 15.
     pub database_bytes: Vec<u64>,
     /// The size after a rollback to the largest snapshot, if there is one.
     pub rollback_bytes: u64,
@@ -59,8 +59,8 @@ pub struct ShardStatus {
     pub blocked: Option<String>,
     /// Units that the same map assigns to the shard, and that it does not own yet.
     pub missing: u64,
-    /// Number of hash slots currently served; `None` from an older build.
-    pub slots: Option<u64>,
+    /// Number of hash slots currently served.
+    pub slots: u64,
     /// The sharded databases, besides 0, of which it serves slots and so has the index definitions.
     pub served_databases: ShardedDatabases,
     /// The revision of the map.
@@ -91,13 +91,12 @@ pub struct NodeStatus {
     pub direct: String,
     /// HOST:PORT for Redis Sentinel clients, in the same format as `direct`.
     pub sentinel: String,
-    /// The port for regular clients; 0 from an older build.
+    /// The port for regular clients.
     pub port: u16,
     /// The status of each shard that the node leads.
     pub leads: BTreeMap<ShardId, ShardStatus>,
-    /// The shards whose replica on this node is an up-to-date, writable voter; `None` from an older
-    /// build.
-    pub healthy: Option<Vec<ShardId>>,
+    /// The shards whose replica on this node is an up-to-date, writable voter.
+    pub healthy: Vec<ShardId>,
     /// Whether `requirepass` is set.
     pub has_password: bool,
     /// The commands that it has lately received in a form that sharding a database rejects.
@@ -124,7 +123,7 @@ impl NodeStatus {
             port: settings.address.1,
             sentinel: settings.sentinel.clone(),
             leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
-            healthy: Some(healthy),
+            healthy,
             cross_slot: Vec::new(),
             has_password: settings.has_password.load(Ordering::Relaxed),
         }
@@ -157,7 +156,6 @@ impl NodeStatus {
                 "awaited_shards": led.awaited_shards,
             })
         });
-        let numbers = |shards: &Vec<ShardId>| shards.iter().map(|it| it.0).collect::<Vec<_>>();
         let document = json!({
             "capacity_bytes": self.capacity_bytes,
             "used_bytes": self.used_bytes,
@@ -168,14 +166,14 @@ impl NodeStatus {
             "port": self.port,
             "sentinel": self.sentinel,
             "leads": leads.collect::<Vec<_>>(),
-            "healthy": self.healthy.as_ref().map(numbers),
+            "healthy": self.healthy.iter().map(|it| it.0).collect::<Vec<_>>(),
             "cross_slot": self.cross_slot,
             "has_password": self.has_password,
         });
         document.to_string().into()
     }
 
-    /// Decodes a report. Fields that an older build omits get their defaults.
+    /// Decodes a report. Missing fields get their defaults.
     fn decode(bytes: &[u8]) -> Option<NodeStatus> {
         let document: Value = serde_json::from_slice(bytes).ok()?;
         let number = |of: &Value, name: &str| of[name].as_u64().unwrap_or_default();
@@ -205,7 +203,7 @@ impl NodeStatus {
                 leaving_bytes: number(of, "leaving_bytes"),
                 blocked: of["blocked"].as_str().map(str::to_owned),
                 missing: number(of, "missing"),
-                slots: of["slots"].as_u64(),
+                slots: number(of, "slots"),
                 served_databases: ShardedDatabases::from_bits(number(of, "served_databases") as u16),
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
@@ -227,7 +225,10 @@ impl NodeStatus {
             leads: document["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
             healthy: document["healthy"]
                 .as_array()
-                .map(|all| all.iter().filter_map(shard).collect()),
+                .into_iter()
+                .flatten()
+                .filter_map(shard)
+                .collect(),
             cross_slot: serde_json::from_value(document["cross_slot"].clone()).unwrap_or_default(),
             has_password: document["has_password"] == true,
         })
@@ -310,7 +311,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         leaving_bytes: leaving.iter().map(|run| engine.bytes_in_units(*run)).sum(),
         blocked: replica.memory().and_then(|memory| memory.migration_obstacle.lock().clone()),
         missing: map.map_or(0, missing),
-        slots: Some(slots),
+        slots,
         served_databases: served.iter().map(|run| u64::from(run.first.series())).collect(),
         revision: map.map_or(0, |map| map.revision),
         snapshots: snapshots.len() as u64,
@@ -511,7 +512,7 @@ mod tests {
             mean_ttls_ms: vec![70],
             leaving: 7,
             missing: 6,
-            slots: Some(9),
+            slots: 9,
             served_databases: ShardedDatabases::from_bits(6),
             revision: 4,
             snapshots: 2,
@@ -528,7 +529,7 @@ mod tests {
             port: 6379,
             sentinel: ":26379".to_owned(),
             leads: [(ShardId(2), led)].into(),
-            healthy: Some(vec![ShardId(0), ShardId(2)]),
+            healthy: vec![ShardId(0), ShardId(2)],
             has_password: true,
             cross_slot: vec![(1, "RENAME".to_owned())],
         };

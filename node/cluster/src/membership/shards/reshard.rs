@@ -16,14 +16,8 @@ use super::plan::{self, ClusterView};
 /// An even division may fill a node this far. Its sizes are estimates, and clients keep writing.
 const EVEN_FILL_PERCENT: u64 = 90;
 
-/// Starts resharding to `count` shards. Older builds know only even splits, which are all that is
-/// planned unless `is_elastic`.
-pub(super) fn reshard(
-    map: &mut ShardMap,
-    seen: &ClusterView,
-    count: usize,
-    is_elastic: bool,
-) -> Result<(), String> {
+/// Starts resharding to `count` shards.
+pub(super) fn reshard(map: &mut ShardMap, seen: &ClusterView, count: usize) -> Result<(), String> {
     let existing = plan::shard_count(map);
     Err(match count {
         ..2 if existing == 0 => "the data is already in one shard: give 2 or more".to_owned(),
@@ -33,18 +27,12 @@ pub(super) fn reshard(
         _ if seen.has_snapshots(map) => {
             "there are snapshots, which block key migration: drop them first".to_owned()
         }
-        _ if count > existing => return split(map, seen, count - existing, is_elastic),
-        _ if is_elastic => return merge(map, seen, count),
-        _ => "shards can be merged once all nodes have been upgraded".to_owned(),
+        _ if count > existing => return split(map, seen, count - existing),
+        _ => return merge(map, seen, count),
     })
 }
 
-fn split(
-    map: &mut ShardMap,
-    seen: &ClusterView,
-    more: usize,
-    is_elastic: bool,
-) -> Result<(), String> {
+fn split(map: &mut ShardMap, seen: &ClusterView, more: usize) -> Result<(), String> {
     let (mut situation, existing) = (seen.placement_state(map), map.shards.len() as u64);
     for shard in situation.shards.values_mut() {
         shard.bytes = shard.bytes / (existing + more as u64) * existing;
@@ -55,7 +43,7 @@ fn split(
     }
     let mut assigned = even.clone();
     assigned.rebalance();
-    if !is_elastic || fits(&assigned, &after_migrations(map, seen)) {
+    if fits(&assigned, &after_migrations(map, seen)) {
         *map = even;
         return Ok(());
     }
@@ -83,7 +71,7 @@ fn after_migrations(map: &ShardMap, seen: &ClusterView) -> ClusterView {
     for shard in map.shards.keys().chain([&ShardId::FIRST]) {
         let led = after.led.entry(*shard).or_default();
         let wanted = assigned.get(shard).map_or(0, |slots| *slots as u64);
-        let held = led.slots.replace(wanted).unwrap_or(0);
+        let held = std::mem::replace(&mut led.slots, wanted);
         let leaving_bytes = led.bytes.saturating_mul(held.saturating_sub(wanted)) / held.max(1);
         led.bytes -= leaving_bytes;
         moving_bytes += leaving_bytes;
@@ -205,7 +193,7 @@ fn fits(map: &ShardMap, seen: &ClusterView) -> bool {
             continue;
         };
         let bytes = match owned.run.first.db() as usize {
-            0 => led.bytes.saturating_mul(owned.run.count().into()) / led.slots.unwrap_or(1).max(1),
+            0 => led.bytes.saturating_mul(owned.run.count().into()) / led.slots.max(1),
             // These follow the slots of database 0, whose estimate includes them.
             db if map.sharded().contains(db as u64) => 0,
             // With its snapshots and branches, a database can be as large as its shard.

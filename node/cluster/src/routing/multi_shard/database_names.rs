@@ -7,7 +7,6 @@ use cairn_engine::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
@@ -72,9 +71,6 @@ impl Fanout<'_> {
         &self,
         lookups: &[NameLookup],
     ) -> Vec<Result<Option<u64>, WireError>> {
-        if !self.shards.first().replica().supports(Rule::DatabaseNames) {
-            return vec![Err(database_name::NOT_UPGRADED); lookups.len()];
-        }
         let mut answers = vec![Err(NO_ANSWER); lookups.len()];
         for (some, answers) in
             lookups.chunks(LOOKUPS_PER_BATCH).zip(answers.chunks_mut(LOOKUPS_PER_BATCH))

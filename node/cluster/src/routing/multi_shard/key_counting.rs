@@ -10,7 +10,6 @@ use cairn_host::clock;
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::reply_end;
 use futures_util::future::join_all;
@@ -27,13 +26,12 @@ struct Share {
 }
 
 impl Fanout<'_> {
-    /// Whether a command needs [`Fanout::take_census`]. Older builds cannot report their slots, and
-    /// stale or node-local reads do not need exact coverage.
+    /// Whether a command needs [`Fanout::take_census`]. Stale or node-local reads do not need exact
+    /// coverage.
     pub(super) fn needs_census(&self, spec: &Spec) -> bool {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
             && !self.allows_stale
             && !self.only_locally_led
-            && self.shards.first().replica().read_data().store().supports(Rule::Census)
     }
 
     /// Queries all shards of the database until the replies cover each slot exactly once.

@@ -93,7 +93,7 @@ pub async fn take_lane(
     }
     // Each command must have exactly one reply, or later replies would be misattributed.
     let ends = ends(&replies, &silent).ok_or(UnknownOutcome)?;
-    let refused = elsewhere.map_or(Vec::new(), |elsewhere| elsewhere.marks(&replies, &ends));
+    let refused = elsewhere.map_or(Vec::new(), |elsewhere| elsewhere.marks(ends.len()));
     let again = sent.into_iter().zip(refused).map(|(sent, no)| sent.filter(|_| no)).collect();
     Ok(LaneReplies { replies, ends, again })
 }

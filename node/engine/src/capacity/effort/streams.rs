@@ -1,7 +1,7 @@
 //! Estimates the stream entries and pending entries that a command touches.
 
 use cairn_protocol::command::{CommandId, Spec};
-use cairn_protocol::compat::{Rule, newer_syntax};
+use cairn_protocol::compat::newer_syntax;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
@@ -23,7 +23,7 @@ const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;
 pub(crate) fn is_group_aware_trim(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
         CommandId::XAdd => newer_syntax::XAddNewerOptions::of(argv).has_ref_policy,
-        CommandId::XTrim => Rule::GroupAwareTrim.is_in(spec.engine_version_of(argv)),
+        CommandId::XTrim => newer_syntax::has_reference_option(argv),
         _ => false,
     }
 }

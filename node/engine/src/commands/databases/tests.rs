@@ -235,10 +235,6 @@ fn legacy_entries_are_limited_to_16_databases() {
 struct Sent(Vec<u8>);
 
 impl MigrationSink for Sent {
-    fn accepts_patches(&self) -> bool {
-        true
-    }
-
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,

@@ -132,8 +132,8 @@ pub enum EventPayload {
     },
     /// A key may have changed.
     Changed {
-        /// The key's database; None if reported by an older build.
-        db: Option<Db>,
+        /// The key's database.
+        db: Db,
         /// The key.
         key: Box<[u8]>,
         /// The writer's ID from [`Events::set_origin`]; 0 if it is not a local client.
@@ -463,7 +463,7 @@ impl Events {
     fn push_invalidation(&self, pending: &mut Pending, db: Db, key: &[u8]) {
         if self.wanted().contains(EventClasses::CHANGES) {
             let origin = pending.origin;
-            let changed = EventPayload::Changed { db: Some(db), key: key.into(), origin };
+            let changed = EventPayload::Changed { db, key: key.into(), origin };
             self.push(pending, EventClasses::CHANGES, changed);
         }
     }

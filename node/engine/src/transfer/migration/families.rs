@@ -19,11 +19,6 @@ use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// A sink that forwards operations in order.
 pub trait MigrationSink {
-    /// Whether large values are sent as patches, which requires
-    /// [`Rule::ValuePatches`](cairn_protocol::compat::Rule::ValuePatches). The answer must be the
-    /// same in all passes of an attempt, because only a value that patches built can be patched.
-    fn accepts_patches(&self) -> bool;
-
     /// Queues the output of `encode`: one key, one patch or another step.
     ///
     /// # Errors
@@ -144,9 +139,7 @@ impl<'a> Sender<'a, '_> {
         members.sort_by_key(|(db, info)| {
             let is_writable = matches!(info.role, Role::Plain | Role::Branch);
             let age = if is_writable { (u64::MAX, 0) } else { (info.created_ms, db.member()) };
-            // Targets before engine 5 need a database before its history.
-            let is_reversed = !is_there(*db) && !self.bodies.accepts_patches();
-            (!is_there(*db), if is_reversed { (!age.0, !age.1) } else { age })
+            (!is_there(*db), age)
         });
         Ok(members)
     }
@@ -202,7 +195,6 @@ impl<'a> Sender<'a, '_> {
             self.change(db, info)?;
         }
         let known = old.map(|(view, of)| Definitions::of(&view, of)).unwrap_or_default();
-        let old = old.filter(|_| known == definitions || self.bodies.accepts_patches());
         match old {
             Some((_, of)) if of != db => self.change(db, &DatabaseChange::Fork(of.member()))?,
             Some(_) => {}

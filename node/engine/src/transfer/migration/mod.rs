@@ -120,7 +120,7 @@ fn send_key<'a>(
     base: Option<(View<'a>, Record<'a>)>,
     bodies: &mut dyn MigrationSink,
 ) -> Result<(), String> {
-    if !record.is_patchable() || !bodies.accepts_patches() {
+    if !record.is_patchable() {
         return bodies.push(&mut |out| encode_key(out, view, db, record));
     }
     let key = record.key().map_err(|error| error.to_string())?;

@@ -133,10 +133,6 @@ impl Migration {
 }
 
 impl MigrationSink for Migration {
-    fn accepts_patches(&self) -> bool {
-        true
-    }
-
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,

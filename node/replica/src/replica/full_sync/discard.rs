@@ -44,7 +44,7 @@ impl Replica {
             return Err("discarding it would not free enough".to_owned());
         }
         if !head.allows_placeholders() {
-            return Err("a member runs an older build".to_owned());
+            return Err("the shard has not switched to engine version 5 yet".to_owned());
         }
         if !self.has_majority_elsewhere(head).await {
             return Err("the other replicas that are up and current are not a majority".to_owned());

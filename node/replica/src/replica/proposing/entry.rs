@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_BASE, Engine, Eviction, is_slow_read};
-use cairn_protocol::compat::Rule;
+use cairn_engine::{ENGINE_VERSION_OLDEST, Engine, Eviction, is_slow_read};
 use cairn_store::SpaceReserve;
 
 use super::admission::{Admission, LimitRisk, check_limit_risk};
@@ -37,7 +36,7 @@ impl Proposer {
         }
         let mut submissions = Vec::new();
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
-        let (mut engine_version, mut reads_long) = (ENGINE_VERSION_BASE, false);
+        let (mut engine_version, mut reads_long) = (ENGINE_VERSION_OLDEST, false);
         let evicts = replica.eviction().is_on();
         let EntryEvictions { evicting, mut projected, is_eviction_only: mut is_closed } =
             self.plan_evictions(replica)?;
@@ -219,8 +218,7 @@ impl Proposer {
     fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
         let engine = replica.pool.engine.read();
-        self.evicts_afterwards =
-            engine.store().supports(Rule::WriteAdmission) && engine.has_victims(rules.policy);
+        self.evicts_afterwards = engine.has_victims(rules.policy);
         if !rules.is_on() && !engine.has_family_over_quota() {
             return Some(EntryEvictions::default());
         }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use cairn_engine::{encode_memory, encode_shared_limit};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::Term;
 use cairn_protocol::transaction::StepKind;
 use tokio::sync::Notify;
@@ -45,7 +44,7 @@ impl Proposer {
         let (term, is_idle) = (replica.view().term(), replica.in_flight.is_empty());
         let engine = replica.read();
         let store = engine.store();
-        let stores_node_bytes = store.supports(Rule::SharedLimit) && !store.is_storage_full();
+        let stores_node_bytes = !store.is_storage_full();
         let (limit_bytes, node_bytes) = (store.limit_bytes(), store.shared_limit_bytes());
         // Parts that were prepared without a reservation can need more than a pool may exceed its
         // capacity by. They must still commit, so the capacity follows the content.

@@ -7,7 +7,6 @@
 //! This path saves 30% of the CPU time of a short script (ARCHITECTURE.md, "Special paths").
 
 use cairn_engine::{Engine, EntryApplier};
-use cairn_protocol::compat::Rule;
 use parking_lot::RwLockWriteGuard;
 
 use super::encode_payload;
@@ -24,10 +23,7 @@ pub(super) fn log_speculation(
 ) -> Option<EntryApplier> {
     let standalone =
         replica.raft.standalone().filter(|standalone| standalone.commits_immediately())?;
-    // After the switch to engine version 4, speculation and replay follow the same rules regardless
-    // of the entry's version.
-    let may_keep = engine.may_keep_speculation() && engine.store().supports(Rule::WriteAdmission);
-    if !may_keep || !replica.waiters.is_idle() || replica.pool.is_disk_full() {
+    if !engine.may_keep_speculation() || !replica.waiters.is_idle() || replica.pool.is_disk_full() {
         return None;
     }
     let mut count = 0;
@@ -38,7 +34,7 @@ pub(super) fn log_speculation(
         }
         count += batch.write_count();
     }
-    let payload = (count > 0).then(|| encode_payload(replica, entry, count))?;
+    let payload = (count > 0).then(|| encode_payload(entry, count))?;
     let id = standalone.commit_now(&[&payload], payload.crc())?;
     begin_entry(replica, id, &entry.header(count)).ok()
 }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_BASE, StageChunk, demand_at_most};
+use cairn_engine::{ENGINE_VERSION_OLDEST, StageChunk, demand_at_most};
 use cairn_protocol::checksum::Checksums;
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{EntryHeader, encode_entry_header};
@@ -51,7 +51,7 @@ impl Proposer {
         // A chunk does not need the time, so its entry does not advance the shard's clock.
         let (now_ms, seed) = (replica.read().store().clock_ms(), self.seeds.next_seed());
         let header = EntryHeader {
-            engine_version: ENGINE_VERSION_BASE,
+            engine_version: ENGINE_VERSION_OLDEST,
             count: 1,
             now_ms,
             seed,

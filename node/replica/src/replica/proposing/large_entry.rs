@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use cairn_engine::{Estimate, StagedOps, encode_drop_stages, encode_stage};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, op_chunks, operations};
 
 use super::admission::add_reservations;
@@ -51,8 +50,7 @@ impl Proposer {
             let batch = last.batch();
             batch.has_dry_run() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES
         });
-        // Scripts cannot write this much until all members support such entries.
-        if !is_long || !replica.supports(Rule::LargeOps) {
+        if !is_long {
             return propose(replica, entry, count);
         }
         let id = stage_id(|| self.seeds.next_seed());
@@ -89,7 +87,7 @@ impl Proposer {
             let seed = self.seeds.next_seed();
             let staging = InFlight::new(long.entry.now_ms, seed, vec![submission]);
             self.long = Some(long);
-            propose(replica, InFlight { engine_version: Rule::LargeOps.since(), ..staging }, 1);
+            propose(replica, staging, 1);
             if replica.in_flight.lock().len() >= MAX_CHUNKS_IN_FLIGHT {
                 // Pause until one of the chunks in flight is applied.
                 replica.in_flight.mark_saturated();

@@ -14,13 +14,10 @@ mod speculation;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use cairn_engine::ENGINE_V4;
 use cairn_host::entropy::Seeds;
 use cairn_protocol::checksum::{CHUNK_BYTES, ChecksummedBytes};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 use cairn_raft::runtime::Executor;
 use cairn_raft::runtime::Instant;
@@ -52,12 +49,11 @@ fn content_bytes(bytes: usize, ops: u32) -> u64 {
 pub(super) struct Proposer {
     /// Timestamp of the entry being built, or of the last one.
     now_ms: u64,
-    /// When the leader began waiting to set the shard's clock back, because a member may not
-    /// support that.
-    ahead_since: Option<Instant>,
     /// When to next check whether all members support the newest engine version. `None` after the
     /// switch.
-    upgrade_due: Option<Instant>,
+    switch_due: Option<Instant>,
+    /// A switch was proposed, and its outcome has not been checked yet.
+    is_switching: bool,
     seeds: Seeds,
     /// Batches taken from the queue but not yet placed in an entry.
     taken: VecDeque<Arc<Submission>>,
@@ -88,8 +84,8 @@ impl Proposer {
     pub(super) fn new(executor: &Executor) -> Proposer {
         Proposer {
             now_ms: 0,
-            ahead_since: None,
-            upgrade_due: Some(executor.now()),
+            switch_due: Some(executor.now()),
+            is_switching: false,
             seeds: executor.seeds(),
             taken: VecDeque::new(),
             space_wait: SpaceWait::default(),
@@ -143,8 +139,10 @@ impl Proposer {
             if let Some(refusal) = replica.log.disk_full_error() {
                 return self.await_segment(replica, &refusal);
             }
+            if !self.switch_engine(replica) {
+                return self.wait_for_space(replica);
+            }
             self.now_ms = self.next_timestamp_ms(replica);
-            self.upgrade(replica);
             self.follow_budget(replica);
             let Some((entry, count)) = self.build_entry(replica) else {
                 return self.wait_for_space(replica);
@@ -178,9 +176,8 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
         let last = entry.submissions.len() - 1;
         count = count + 2 - entry.submissions[last].batch().write_count();
         entry.submissions.insert(last, large_entry::drop_stage_submission(staged));
-        entry.engine_version = entry.engine_version.max(Rule::LargeOps.since());
     }
-    let (payload, seed) = (encode_payload(replica, &mut entry, count), entry.seed);
+    let (payload, seed) = (encode_payload(&mut entry, count), entry.seed);
     let term = replica.view().term();
     replica.in_flight.push(InFlight { term, ..entry });
     if let Some(standalone) = replica.raft.standalone() {
@@ -192,23 +189,17 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     }
 }
 
-/// Encodes an entry of `count` operations, using the best engine version that all members support.
-fn encode_payload(replica: &Replica, entry: &mut InFlight, count: u32) -> ChecksummedBytes {
-    let (mut bytes, mut preferred_version) = (0, 0);
+/// Encodes an entry of `count` operations.
+fn encode_payload(entry: &mut InFlight, count: u32) -> ChecksummedBytes {
+    let mut bytes = 0;
     for submission in &entry.submissions {
         let batch = submission.batch();
         bytes += if batch.staged().is_none() { batch.write_bytes() } else { 0 };
-        preferred_version = preferred_version.max(batch.preferred_engine_version());
-    }
-    if preferred_version > entry.engine_version && replica.all_support_version(preferred_version) {
-        entry.engine_version = preferred_version;
     }
     let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
     let mut header = entry.header(count);
-    if replica.common_version.load(Ordering::Relaxed) >= ENGINE_V4 {
-        header.space_kib =
-            entry.projected.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
-    }
+    header.space_kib =
+        entry.projected.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
     encode_entry_header(&mut payload, &header);
     let mut writes = Vec::new();
     for submission in &entry.submissions {

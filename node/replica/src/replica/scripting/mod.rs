@@ -12,7 +12,6 @@ use cairn_engine::{Engine, Fatal, PANICKED, Scripts};
 use cairn_host::buffer_budget::BUFFERS;
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::ids::Term;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -157,12 +156,7 @@ impl Scripting {
     }
 
     /// Returns the interpreter, with a script cache valid for this term.
-    pub(super) fn scripts(
-        &self,
-        replica: &Replica,
-        engine: &Engine,
-    ) -> MappedMutexGuard<'_, Scripts> {
-        replica.record_version_switch(engine);
+    pub(super) fn scripts(&self, replica: &Replica) -> MappedMutexGuard<'_, Scripts> {
         let mut scripts = self.machine.lock();
         let term = if replica.is_standalone() { Term(0) } else { replica.view().term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
@@ -174,7 +168,7 @@ impl Scripting {
         }
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
-        scripts.set_shared(engine.store().supports(Rule::SharedSettings));
+        scripts.set_shared(true);
         scripts
     }
 

@@ -178,7 +178,8 @@ impl Connection {
             FollowUp::Close => Err(Disconnected),
         };
         if affects_notifications(spec.id) {
-            await_feeds(caller, &mut scratch.out, from, spec.id).await;
+            notifications::update_tenant_interest(&caller.thread.shared);
+            remote_event_feeds::wait_until_ready(&caller.thread.shared).await;
         }
         note_failure(&caller.thread, spec, &scratch.out[from..]);
         // Use the updated reply mode, so that CLIENT REPLY ON gets a reply.
@@ -220,25 +221,6 @@ async fn digest(thread: &Thread) -> Result<String, Box<dyn Error>> {
     let pinned: Vec<_> = thread.shared.shards.with_data().iter().map(pin).collect();
     let digest = tokio::task::spawn_blocking(move || digest_of(&pinned)).await??;
     Ok(format!("{digest:040x}"))
-}
-
-/// Waits until this node has the change feeds that its clients need from all shards. If that is
-/// impossible, CLIENT TRACKING fails: an error replaces the reply at `from`.
-async fn await_feeds(caller: &mut Caller, out: &mut Vec<u8>, from: usize, command: CommandId) {
-    let shared = Arc::clone(&caller.thread.shared);
-    notifications::update_tenant_interest(&shared);
-    let has_all_feeds = remote_event_feeds::wait_until_ready(&shared).await.is_ok();
-    if has_all_feeds || command != CommandId::ClientTracking || caller.session.is_direct {
-        return;
-    }
-    if caller.session.tracked.take().is_some() {
-        notifications::update_interest(&shared);
-        out.truncate(from);
-        caller.writer(out).error_text(
-            "ERR this node is not notified of all changes: a shard that it has no replica of \
-                 is led by a node with an older build, which has to be upgraded first",
-        );
-    }
 }
 
 /// Whether a command can change which notifications clients need.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster::membership::peer_service::MessageHandler;
-use cairn_protocol::cluster::envelope::FEATURE_PUBSUB;
 use cairn_protocol::cluster::message::{Messages, MessagesAck};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -66,10 +65,7 @@ pub async fn receive(shared: &Shared, mut arrivals: UnboundedReceiver<IncomingBa
 pub async fn discover_peers(shared: &Arc<Shared>) {
     let Some(transport) = &shared.peers else { return std::future::pending().await };
     loop {
-        let peers = transport.peers().into_iter();
-        let carries =
-            |hello: &cairn_protocol::cluster::message::Hello| hello.has_feature(FEATURE_PUBSUB);
-        let peers = peers.filter(|peer| peer.hello.as_ref().is_some_and(carries));
+        let peers = transport.peers().into_iter().filter(|peer| peer.hello.is_some());
         let nodes: Vec<NodeId> = peers.map(|peer| peer.node).collect();
         for pubsub_peer in shared.pubsub.peers.set(&nodes) {
             tokio::spawn(stream_to_peer(Arc::clone(shared), Arc::clone(transport), pubsub_peer));

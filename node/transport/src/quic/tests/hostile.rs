@@ -97,15 +97,7 @@ fn request(from: u64, cluster: ClusterId, request: &Request) -> Vec<u8> {
 }
 
 fn hello_of(node: u64) -> Hello {
-    Hello {
-        node: NodeId(node),
-        cluster: CLUSTER,
-        versions: (envelope::VERSION, envelope::VERSION),
-        features: 0,
-        boot_id: [0; 16],
-        class: 1,
-        address: String::new(),
-    }
+    Hello { class: 1, ..Hello::of_this_build(NodeId(node), CLUSTER) }
 }
 
 fn still_answers(a: &QuicTransport) {
@@ -427,6 +419,73 @@ fn another_version_is_refused_and_both_are_named() {
         assert_eq!(b.refused().versions, count as u64 + 1);
     }
     still_answers(&a);
+}
+
+/// Returns the Hello of a build that names no release.
+fn unnamed_hello(features: u16) -> Hello {
+    let none = Release::default();
+    Hello { features, release: none, oldest_peer: none, ..hello_of(9) }
+}
+
+/// The feature bits of 7dc2bc77 and fb6c0cc3.
+const TOO_OLD: u16 = 0x4f3;
+const PREVIOUS: u16 = 0xcf3;
+const TOO_OLD_REFUSED: &str = "node 9 runs a build older than fb6c0cc3";
+const REMEDY: &str = "stop all nodes, and start the new build on the same directories";
+
+// Promise: operations/upgrading.md#upgrading-from-an-older-release
+#[test]
+fn a_build_that_is_too_old_is_refused_when_it_connects() {
+    let (a, b) = pair();
+    b.set_peer(NodeId(9), &address(&a));
+    let impostor = Impostor::of_node(9, &b);
+    let hello = Request::Hello(unnamed_hello(TOO_OLD));
+    let Refused { code, text } = impostor.refusal_of(&request(9, CLUSTER, &hello));
+    assert_eq!(code, RefusedCode::Version);
+    assert!(text.starts_with(TOO_OLD_REFUSED) && text.ends_with(REMEDY), "{text}");
+    assert!(matches!(impostor.end(), ConnectionError::ApplicationClosed(_)));
+    assert_eq!((b.refused().versions, &b.peers()[0].hello), (1, &None));
+    still_answers(&a);
+}
+
+// Promise: operations/upgrading.md#upgrading-from-an-older-release
+#[test]
+fn a_build_that_is_too_old_is_refused_when_it_answers() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let setup = EndpointSetup::new(&options(9).identity, &Limits::default()).expect("a setup");
+        let old = Endpoint::server(setup.server, any_port()).expect("an endpoint");
+        let (own, at) = (start(1), old.local_addr().expect("an address").to_string());
+        let answer = async {
+            let connection = old.accept().await.expect("a caller").await.expect("a handshake");
+            let (send, receive) = connection.accept_bi().await.expect("a stream");
+            let (envelope, _) = read_reply(receive).await.expect("a Hello");
+            let stamp = Addressing::reply_to(&envelope, CLUSTER, NodeId(9));
+            let reply = wire::encode_reply(&stamp, &Reply::Hello(unnamed_hello(TOO_OLD)));
+            let _ = MessageWriter::new(send).send(reply.expect("a reply")).await;
+            connection.accept_bi().await.map(drop).expect_err("no request follows")
+        };
+        let call = own.call_address(&at, Request::ReadIndex(ReadIndexRequest), DEADLINE);
+        let (closed, outcome) = futures_util::join!(answer, call);
+        let Err(CallError::Refused { refused: Refused { text, .. }, .. }) = outcome else {
+            panic!("{outcome:?}")
+        };
+        assert!(text.starts_with(TOO_OLD_REFUSED) && text.ends_with(REMEDY), "{text}");
+        assert!(dial::why(&closed).ends_with(REMEDY), "{closed}");
+        assert_eq!(own.refused().versions, 1);
+    });
+}
+
+#[test]
+fn the_previous_release_is_accepted_but_gets_no_newer_request() {
+    let (a, b) = pair();
+    b.set_peer(NodeId(9), &address(&a));
+    let impostor = Impostor::of_node(9, &b);
+    impostor.introduce(unnamed_hello(PREVIOUS));
+    let call = Call { to: NodeId(9), request: Request::ApplyLag(1), ..read_index_call() };
+    let refused = refused(RefusedCode::Version, "it has not been upgraded yet");
+    assert_eq!(wait(b.call(call)), Err(CallError::Refused { to: NodeId(9), refused }));
+    assert_eq!(b.peers()[0].links[0].calls, 0);
 }
 
 #[test]

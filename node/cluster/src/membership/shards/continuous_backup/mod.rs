@@ -114,9 +114,7 @@ impl ShardManager {
             Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Unavailable => {
                 Err(refused.text)
             }
-            Ok(_) | Err(CallError::Refused { .. }) => {
-                Err(format!("node {to} has not been upgraded yet"))
-            }
+            Ok(_) => Err(format!("node {to} sent an invalid reply")),
             Err(error) => Err(error.to_string()),
         }
     }

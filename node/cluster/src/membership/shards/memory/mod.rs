@@ -12,12 +12,10 @@ use cairn_engine::Evictable;
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_raft::runtime::Instant;
 use cairn_replica::capacity::STAGE_CHUNK_BYTES;
 use cairn_replica::replica::Unready;
-use cairn_replica::replica::node_memory::report::{Grant, MemoryReport, NodeLoad};
+use cairn_replica::replica::node_memory::report::MemoryReport;
 use cairn_transport::{Call, Class};
 use futures_util::future::join_all;
 
@@ -68,7 +66,6 @@ impl ShardManager {
                 (next_sample, requested_bytes) = (now + SAMPLE_TTL * factor, 0);
             }
             let is_broadcast = now >= next_broadcast;
-            let has_older_builds = !first.supports(Rule::SharedLimit);
             if is_broadcast {
                 next_broadcast = now + self.scaled_interval(BROADCAST_INTERVAL);
                 if now >= next_measurement {
@@ -76,9 +73,6 @@ impl ShardManager {
                         (now + IDLE_INTERVAL, first.location().import_space_bytes());
                 }
                 self.memory.ledger().retain_reports(|at| now < at + REPORT_TTL);
-                if has_older_builds {
-                    self.infer_reports(&routers, now);
-                }
             }
             let lagging = lagging_shards(&routers);
             let report = {
@@ -99,8 +93,7 @@ impl ShardManager {
             self.send_report(&report, &routers, is_broadcast);
             drop(routers);
             self.sleep(MIN_INTERVAL).await;
-            let is_settled =
-                is_broadcast && !has_older_builds && !is_catching_up && lagging.is_empty();
+            let is_settled = is_broadcast && !is_catching_up && lagging.is_empty();
             let interval = match report.grants.values().any(|grant| grant.eviction.bytes > 0) {
                 true => EVICTION_RETRY_INTERVAL,
                 false if is_settled => IDLE_INTERVAL,
@@ -155,27 +148,6 @@ impl ShardManager {
             let has_staged = evicts_all_keys && hidden_bytes >= STAGE_CHUNK_BYTES as u64;
             let bytes = shared_bytes + tenant_bytes + if has_staged { hidden_bytes } else { 0 };
             self.memory.ledger().set_evictable(shard, bytes, evicts_all_keys);
-        }
-    }
-
-    /// Derives reports from the status of nodes whose build sends none. Any real report supersedes
-    /// them, since their sequence number is 0.
-    fn infer_reports(&self, routers: &[Arc<Router>], now: Instant) {
-        for (node, (at, status)) in self.statuses.all() {
-            if node == self.shards.node() || now >= at + REPORT_TTL {
-                continue;
-            }
-            let (memory_bytes, data_bytes) = (status.capacity_bytes, status.used_bytes);
-            let replicas = routers.iter().map(|router| router.replica());
-            let grants = replicas.filter(|replica| replica.raft.has_member(node)).map(|replica| {
-                let own_bytes = self.memory.ledger().data_bytes(replica.shard());
-                let others_bytes = data_bytes.saturating_sub(own_bytes);
-                (replica.shard(), Grant { others_bytes, ..Grant::default() })
-            });
-            let excess_bytes = data_bytes.saturating_sub(memory_bytes);
-            let load = NodeLoad { memory_bytes, data_bytes, excess_bytes, ..NodeLoad::default() };
-            let report = MemoryReport { sequence: 0, load, grants: grants.collect() };
-            self.memory.ledger().record_report(node, report, at);
         }
     }
 

@@ -17,8 +17,6 @@
 //! coordinator. Creating a snapshot can fail, so it commits only in step 5; before that, a
 //! successor drops its parts.
 //!
-//! Before the switch to engine version 5 there are no tokens, and only a rollback is recorded.
-//!
 //! [`request`] forwards a client's command to the coordinator, and [`steps`] sends the steps to the
 //! shards.
 
@@ -29,7 +27,6 @@ use std::time::Duration;
 
 use cairn_engine::{check_create, check_rollback};
 use cairn_protocol::Cause;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::fence::{Fence, FenceStep};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::{Action, Committed, Operation};
@@ -79,11 +76,6 @@ impl From<String> for Failure {
 }
 
 impl ShardManager {
-    /// Whether the steps of operations carry fencing tokens: all nodes have engine version 5.
-    pub fn has_fences(&self) -> bool {
-        self.shards.first().replica().supports(Rule::Fencing)
-    }
-
     /// Completes or aborts a former coordinator's operations whenever this node is the coordinator.
     /// Runs as a separate task, so that an unresponsive shard cannot delay replica repair.
     pub(super) async fn resume_operations(&self) {
@@ -167,14 +159,13 @@ struct Coordination<'k> {
     manager: &'k ShardManager,
     /// The map as it was last read or written. A write fails if another operation was recorded since.
     map: ShardMap,
-    has_fences: bool,
 }
 
 impl<'k> Coordination<'k> {
     /// Returns `None` unless this node is the coordinator.
     fn new(manager: &'k ShardManager) -> Option<Coordination<'k>> {
         let map = manager.stored_map().filter(|_| manager.is_coordinator())?;
-        Some(Coordination { manager, map, has_fences: manager.has_fences() })
+        Some(Coordination { manager, map })
     }
 
     /// Returns the shards that own or are receiving keys, in ascending order. Other shards must not
@@ -189,9 +180,9 @@ impl<'k> Coordination<'k> {
 
     /// Returns a step's fencing token. If no operation is recorded, the token uses the map's
     /// revision, which lies between the ids of the previous and the next operation.
-    fn fence(&self, step: FenceStep) -> Option<Fence> {
+    fn fence(&self, step: FenceStep) -> Fence {
         let id = self.map.operation.as_ref().map_or(self.map.revision, |operation| operation.id);
-        self.has_fences.then(|| Fence::new(id, step))
+        Fence::new(id, step)
     }
 
     async fn run(&mut self, request: &OperationRequest) -> Result<(), Failure> {
@@ -216,13 +207,9 @@ impl<'k> Coordination<'k> {
         // Before blocking any clients, check that every shard accepts writes. One that is busy, say
         // with a long script, would keep the others blocked. The probe is a `Release` step with an
         // earlier token, so it cannot affect this operation.
-        let probe = self
-            .fence(FenceStep::Release)
-            .map(|fence| Fence::new(fence.id() - 1, FenceStep::Release));
+        let probe = Fence::new(self.fence(FenceStep::Release).id() - 1, FenceStep::Release);
         let ask = |shard: ShardId| async move {
-            if probe.is_some() {
-                self.manager.release(shard, probe).await?;
-            }
+            self.manager.release(shard, probe).await?;
             self.manager.snapshots_of(shard).await
         };
         let lists = join_all(shards.into_iter().map(ask)).await;
@@ -230,7 +217,7 @@ impl<'k> Coordination<'k> {
         let checks: Vec<Result<(), String>> = checks.collect();
         match action {
             // A drop proceeds if any shard has the snapshot. Unavailable shards drop their parts
-            // when they recover, and older builds could leave a snapshot on only some shards.
+            // when they recover.
             Action::Drop(_) if checks.iter().any(Result::is_ok) => return Ok(()),
             _ => checks.into_iter().collect::<Result<(), String>>()?,
         }
@@ -270,21 +257,14 @@ impl<'k> Coordination<'k> {
         let action = Action::Create(name.to_vec());
         self.record(State::Running(action.clone()), None).await?;
         let (manager, shards) = (self.manager, self.shards());
-        let (execute, release) = (self.fence(FenceStep::Execute), self.fence(FenceStep::Release));
+        let execute = self.fence(FenceStep::Execute);
         let created = async {
             self.hold().await?;
             all(shards.iter().map(|shard| manager.execute(*shard, &action, execute))).await
         };
         let created = created.await;
-        let released = join_all(shards.iter().map(|shard| manager.release(*shard, release))).await;
-        // Without tokens, a successor may have unblocked clients before all shards took their
-        // snapshots.
-        let is_atomic = self.has_fences || released.iter().all(|was_held| *was_held == Ok(true));
-        let failure = match created {
-            Ok(()) if is_atomic => return self.record(State::Idle, Some(request)).await,
-            Ok(()) => "TRYAGAIN the shards had no common moment".to_owned().into(),
-            Err(failure) => failure,
-        };
+        self.release(shards).await;
+        let Err(failure) = created else { return self.record(State::Idle, Some(request)).await };
         // Any parts that the abort misses are dropped in the background.
         match self.drop_snapshot(name).await {
             Err(Failure::Deposed) => Err(Failure::Deposed),
@@ -338,8 +318,8 @@ impl<'k> Coordination<'k> {
         self.complete(&action).await
     }
 
-    /// Whether a recorded action can run. Older builds record a rollback unchecked, and rely on the
-    /// first participating shard to reject it if later snapshots exist.
+    /// Whether an action without an id can run. Engines before 5 stored a rollback unchecked, and
+    /// left it to the first participating shard to reject it if later snapshots exist.
     async fn is_possible(&self, action: &Action) -> Result<bool, String> {
         let Action::Rollback { name, drops_later } = action else { return Ok(true) };
         for (shard, position) in self.shards().into_iter().zip(0..) {
@@ -363,17 +343,10 @@ impl<'k> Coordination<'k> {
                 Err(why) if is_recovering && Cause::of(&why) == Some(Cause::NoSnapshot) => {}
                 executed => executed?,
             }
-            // Without tokens a successor would repeat the action, so clients wait until the record is cleared.
-            if release.is_some() {
-                manager.release(shard, release).await?;
-            }
-            Ok(())
+            manager.release(shard, release).await
         });
         all(parts).await.map_err(|failure| pending(action, failure))?;
-        match self.has_fences {
-            true => self.record(State::Idle, None).await,
-            false => self.end().await,
-        }
+        self.record(State::Idle, None).await
     }
 
     /// Clears the record, then unblocks clients. [`Self::release_held`] handles any shards that
@@ -420,16 +393,11 @@ impl<'k> Coordination<'k> {
         }
         let revision = map.revision + 1;
         map.operation = match state {
-            State::Preparing if self.has_fences => Some(Operation { id: revision, action: None }),
-            State::Running(action) if self.has_fences => {
-                Some(Operation { id: revision, action: Some(action) })
-            }
-            State::Running(action @ Action::Rollback { .. }) => {
-                Some(Operation { id: 0, action: Some(action) })
-            }
-            _ => None,
+            State::Idle => None,
+            State::Preparing => Some(Operation { id: revision, action: None }),
+            State::Running(action) => Some(Operation { id: revision, action: Some(action) }),
         };
-        if let Some(request) = request.filter(|_| self.has_fences) {
+        if let Some(request) = request {
             map.committed = Committed { revision, request };
         }
         if map.operation != self.map.operation {

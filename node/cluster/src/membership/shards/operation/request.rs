@@ -14,9 +14,6 @@ use super::Failure;
 /// Timeout for the coordinator's answer. It exceeds the longest time to commit, which includes
 /// queueing, completing an earlier operation, and two rounds of shard requests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-/// The request id that stands for the older wire format, used by released builds. Such requests are
-/// never retried.
-const UNFENCED: u64 = 0;
 
 /// A request to the coordinator to run an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,16 +32,14 @@ impl OperationRequest {
 
     fn encode(&self) -> String {
         let (action, id) = (self.action.encode(), self.id);
-        match (id, self.retried_since) {
-            (UNFENCED, _) => format!("snapshot {action}"),
-            (_, None) => format!("operation {action} {id}"),
-            (_, Some(revision)) => format!("operation {action} {id} {revision}"),
+        match self.retried_since {
+            None => format!("operation {action} {id}"),
+            Some(revision) => format!("operation {action} {id} {revision}"),
         }
     }
 
     pub(in super::super) fn decode(text: &str) -> Option<OperationRequest> {
         let (action, id, retried_since) = match text.split(' ').collect::<Vec<_>>()[..] {
-            ["snapshot", action] => (action, UNFENCED, None),
             ["operation", action, id] => (action, id.parse().ok()?, None),
             ["operation", action, id, since] => {
                 (action, id.parse().ok()?, Some(since.parse().ok()?))
@@ -54,17 +49,12 @@ impl OperationRequest {
         Some(OperationRequest { action: Action::decode(action)?, id, retried_since })
     }
 
-    /// Whether the coordinator can deduplicate a retry.
-    pub(in super::super) fn can_be_retried(&self) -> bool {
-        self.id != UNFENCED
-    }
-
     /// Whether another attempt at this request was committed.
     ///
     /// # Errors
     /// The outcome is unknown, because the map records only the last operation.
     pub(super) fn is_committed(&self, last: Committed) -> Result<bool, Failure> {
-        if self.can_be_retried() && last.request == self.id {
+        if last.request == self.id {
             return Ok(true);
         }
         match self.retried_since.is_some_and(|since| last.revision > since) {
@@ -81,8 +71,7 @@ impl ShardManager {
     /// The error for the client, with its code.
     pub async fn operate(&self, action: Action) -> Result<(), String> {
         let first = self.shards.first().replica();
-        let id =
-            if self.has_fences() { first.executor().seeds().next_seed().max(1) } else { UNFENCED };
+        let id = first.executor().seeds().next_seed().max(1);
         let mut request = OperationRequest::new(action, id);
         let since = self.stored_map().map_or(0, |map| map.revision);
         let mut start = self.now();
@@ -94,7 +83,7 @@ impl ShardManager {
                 _ => None,
             };
             match tried {
-                Some(Err(Failure::Deposed)) if request.can_be_retried() => {
+                Some(Err(Failure::Deposed)) => {
                     start = request.retried_since.map_or(self.now(), |_| start);
                     request.retried_since = Some(since);
                 }
@@ -126,15 +115,13 @@ impl ShardManager {
         let answer = tokio::select! {
             biased;
             answer = self.send_admin(leader, request.encode(), ANSWER_TIMEOUT) => answer,
-            () = is_replaced, if request.can_be_retried() => return Some(Err(Failure::Deposed)),
+            () = is_replaced => return Some(Err(Failure::Deposed)),
         };
         match answer {
             Ok(answer) => Some(answer?.map(drop).map_err(Failure::Error)),
             // The operation may have started: a coordinator that is deposed midway sends the same
             // refusal as a node that never accepted the request.
-            Err(CallError::Refused { .. }) if request.can_be_retried() => {
-                Some(Err(Failure::Deposed))
-            }
+            Err(CallError::Refused { .. }) => Some(Err(Failure::Deposed)),
             Err(error) => error.may_be_executed().then_some(Err(Failure::Deposed)),
         }
     }
@@ -150,10 +137,9 @@ mod tests {
 
     #[test]
     fn requests_round_trip() {
-        for request in [request(UNFENCED, None), request(u64::MAX, None), request(7, Some(3))] {
+        for request in [request(u64::MAX, None), request(7, Some(3))] {
             assert_eq!(OperationRequest::decode(&request.encode()), Some(request));
         }
-        assert_eq!(request(UNFENCED, None).encode(), "snapshot dk61", "as released builds send it");
         assert_eq!(OperationRequest::decode("operation dk61 x"), None);
     }
 
@@ -165,6 +151,5 @@ mod tests {
         assert_eq!(request(7, Some(10)).is_committed(last(10, 8)), Ok(false));
         assert!(request(7, Some(10)).is_committed(last(14, 8)).is_err());
         assert_eq!(request(7, None).is_committed(last(14, 8)), Ok(false));
-        assert_eq!(request(UNFENCED, None).is_committed(last(14, UNFENCED)), Ok(false));
     }
 }

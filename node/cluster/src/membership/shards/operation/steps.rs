@@ -40,17 +40,13 @@ impl ShardManager {
     }
 
     /// Blocks a shard's clients.
-    pub(super) async fn hold(&self, shard: ShardId, fence: Option<Fence>) -> Result<(), String> {
-        self.change_units(shard, UnitsChange::Pause, fence).await.map(drop)
+    pub(super) async fn hold(&self, shard: ShardId, fence: Fence) -> Result<(), String> {
+        self.change_units(shard, UnitsChange::Pause, Some(fence)).await.map(drop)
     }
 
-    /// Unblocks a shard's clients. Without a token, returns whether they were blocked.
-    pub(super) async fn release(
-        &self,
-        shard: ShardId,
-        fence: Option<Fence>,
-    ) -> Result<bool, String> {
-        Ok(self.change_units(shard, UnitsChange::Resume, fence).await? != Value::Int(0))
+    /// Unblocks a shard's clients.
+    pub(super) async fn release(&self, shard: ShardId, fence: Fence) -> Result<(), String> {
+        self.change_units(shard, UnitsChange::Resume, Some(fence)).await.map(drop)
     }
 
     /// Asks the owner of a whole database whether it can be sharded.
@@ -76,7 +72,7 @@ impl ShardManager {
         &self,
         shard: ShardId,
         action: &Action,
-        fence: Option<Fence>,
+        fence: Fence,
     ) -> Result<(), String> {
         let (command, words): (_, &[&[u8]]) = match action {
             Action::Create(name) => {
@@ -90,7 +86,7 @@ impl ShardManager {
             }
             Action::ShardDatabase(db) => {
                 let change = UnitsChange::ShardDatabases([u64::from(*db)].into_iter().collect());
-                return self.change_units(shard, change, fence).await.map(drop);
+                return self.change_units(shard, change, Some(fence)).await.map(drop);
             }
             Action::FlushDb(_) => (CommandId::FlushDb, &[b"FLUSHDB"]),
             Action::FlushAll => (CommandId::FlushAll, &[b"FLUSHALL"]),
@@ -98,7 +94,7 @@ impl ShardManager {
         let db = if let Action::FlushDb(db) = action { u64::from(*db) } else { 0 };
         let fill =
             |batch: &mut Batch| batch.push_write(command.spec(), db, Argv::from(words), false);
-        match self.ask_shard(shard, fence, fill).await {
+        match self.ask_shard(shard, Some(fence), fill).await {
             Err(why)
                 if command == CommandId::SnapshotDrop
                     && Cause::of(&why) == Some(Cause::NoSnapshot) =>

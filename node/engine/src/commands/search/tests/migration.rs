@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use cairn_protocol::command::resolve;
-use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -31,10 +30,6 @@ fn change(shard: &mut TestEngine, change: UnitsChange, run: UnitRange) {
 struct ImportSink<'a>(&'a mut TestEngine, UnitRange);
 
 impl MigrationSink for ImportSink<'_> {
-    fn accepts_patches(&self) -> bool {
-        self.0.engine.store().supports(Rule::ValuePatches)
-    }
-
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
