@@ -70,7 +70,7 @@ impl Store {
     /// Starts a speculation: [`undo_speculation`](Self::undo_speculation) reverts all later writes. With
     /// `may_pause`, the current generation ends first, so that readers can pin it.
     pub fn begin_speculation(&mut self, may_pause: bool) {
-        assert!(self.speculation.is_none(), "a trial inside a trial");
+        assert!(self.speculation.is_none(), "speculations do not nest");
         if !may_pause
             && self.fits_free_slabs(&Demand::of_nodes(IN_PLACE_BYTES), SpaceReserve::Deletes)
         {
@@ -121,7 +121,7 @@ impl Store {
     pub fn keep_speculation(&mut self) {
         assert!(
             matches!(self.speculation.take(), Some(Speculation::InPlace { .. })),
-            "a branch never lasts"
+            "only an in-place speculation is kept"
         );
         self.heap.undo.end();
         self.heap.alloc.unmark();

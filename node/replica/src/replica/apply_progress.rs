@@ -65,6 +65,7 @@ impl Progress {
     /// Records that the entry `index`, of time `at_ms`, starts to take effect.
     #[inline]
     pub(super) fn begin_entry(&self, index: LogIndex, at_ms: u64) {
+        debug_assert!(index > self.applied(), "an entry is applied once");
         self.applied_at_ms.store(at_ms, Ordering::Relaxed);
         self.begun.store(index.0, Ordering::Release);
     }

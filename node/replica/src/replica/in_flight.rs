@@ -107,7 +107,11 @@ impl InFlightEntries {
 
     #[inline]
     pub(super) fn push(&self, entry: InFlight) {
-        self.entries.lock().push_back(entry);
+        let mut entries = self.entries.lock();
+        // `reject_older_terms` looks only at the front, and replies are matched by seed.
+        debug_assert!(entries.back().is_none_or(|last| last.term <= entry.term));
+        debug_assert!(entries.iter().all(|other| other.seed != entry.seed));
+        entries.push_back(entry);
     }
 
     /// Whether proposals must wait until an entry in flight is applied or dropped.

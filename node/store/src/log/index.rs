@@ -41,6 +41,7 @@ impl ShardLog {
         if self.locs.is_empty() {
             self.first = id.index.0;
         }
+        debug_assert_eq!(id.index.0, self.first + self.locs.len() as u64, "entries have no gaps");
         self.locs.push_back(loc);
         self.last = Some(id);
     }

@@ -14,7 +14,7 @@ use super::{EPOCHS_AHEAD, Superblock};
 use crate::alloc::slab_record::{self, Bits, CheckpointedEpochs, SlabRecord};
 use crate::alloc::{event, slab_of};
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, SLABS_PER_EXTENT, sb};
+use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, OFFSET_MASK, SLABS_PER_EXTENT, file_bytes, sb};
 use crate::persist::Mem;
 use crate::resume::resume_path;
 use cairn_protocol::ids::{LogIndex, Term};
@@ -199,6 +199,11 @@ impl Checkpointer {
     pub fn checkpoint(&mut self, sealed: SealedEpoch) -> Result<DurableEpoch> {
         assert!(self.is_same_pool(&sealed), "an epoch of another pool");
         assert!(self.is_begun, "the pool was changed too early");
+        assert!(sealed.epoch > self.last.epoch, "epochs are checkpointed in order");
+        // The log is purged by the checkpoints' indexes, so an older one could not be replayed.
+        assert!(sealed.applied.1 >= self.last.applied.1, "a checkpoint loses no applied entry");
+        let last_root = sealed.root.max(sealed.snapshots) & OFFSET_MASK;
+        assert!(last_root < file_bytes(sealed.extents), "roots lie within the pool");
         self.check_ceiling(sealed.epoch)?;
         let dead = self.apply_events(&sealed)?;
         self.seal_blocks(&sealed)?;
@@ -277,7 +282,7 @@ impl Checkpointer {
             let mut died = Vec::new();
             for (number, &what) in events.iter().enumerate() {
                 slab_record::prefetch_ahead(&self.mem, &self.images, events, number);
-                let offset = what & crate::layout::pool::OFFSET_MASK;
+                let offset = what & OFFSET_MASK;
                 let (slab, within) =
                     slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
                 let (SlabImage { record, touched: is_touched, has_unsealed }, touched) =
@@ -333,7 +338,7 @@ impl Checkpointer {
                 if !is_due {
                     continue;
                 }
-                let offset = what & crate::layout::pool::OFFSET_MASK;
+                let offset = what & OFFSET_MASK;
                 let (slab, within) =
                     slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
                 let (SlabImage { record, .. }, _) = self.image(slab)?;
@@ -358,7 +363,7 @@ impl Checkpointer {
         if let Some(&what) = events.get(number + slab_record::EVENTS_AHEAD)
             && what & event::TAG == event::ALLOC
         {
-            let offset = what & crate::layout::pool::OFFSET_MASK;
+            let offset = what & OFFSET_MASK;
             self.mem.prefetch_bytes(offset, PREFETCH_BYTES);
         }
     }

@@ -566,7 +566,7 @@ impl Store {
 
     /// Makes all current blocks immutable; later writes copy them.
     pub(crate) fn end_generation(&mut self) {
-        assert!(!self.is_speculating(), "what is on trial never lasts");
+        assert!(!self.is_speculating(), "speculative writes are never sealed");
         // If the pool is full, the updates stay in memory for the next generation.
         let _ = self.update_catalog();
         if self.heap.alloc.epoch_events() > 0 {
@@ -632,6 +632,7 @@ impl Store {
     }
 
     fn pin_at(&self, epoch: u64, root: u64, catalogue: u64) -> Pin {
+        debug_assert!(epoch < self.heap.epoch, "only immutable blocks are pinned");
         *self.pins.held.lock().entry(epoch).or_insert(0) += 1;
         Pin {
             epoch,
@@ -650,6 +651,9 @@ impl Store {
         if published.state.uuid != self.uuid {
             return false;
         }
+        // Blocks are freed by these epochs, so a release out of order would free live ones.
+        assert!(published.state.epoch > self.committed.epoch, "checkpoints are released in order");
+        assert!(published.state.epoch < self.heap.epoch, "a checkpointed epoch has ended");
         self.fallback_epoch = self.committed.epoch;
         self.fallback_applied = self.committed.applied;
         let fallback_extents = self.committed.extents;

@@ -66,6 +66,9 @@ fn apply_committed(
         replica.failures.end_hold(replica, id.index);
         return Ok(None);
     }
+    // A new pool counts as having applied entry 0, with which Raft's log begins.
+    let is_next = id.index == replica.applied().next() || id.index.max(replica.applied()).0 == 0;
+    assert!(is_next, "entry {} does not follow the applied {}", id.index, replica.applied());
     match entry {
         CommittedEntry::Operations(payload) => return apply_operations(replica, id, payload),
         CommittedEntry::Membership(members) => {
