@@ -105,9 +105,17 @@ fn the_product_is_built_without_test_doubles() {
 /// If the features differed, the short command in `docs/internals/testing.md` would spend minutes
 /// recompiling dependencies.
 #[test]
-fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
-    let again = &libraries("-p cairn-engine -p cairn-tests") - &libraries("--workspace");
-    assert!(again.is_empty(), "tests/Cargo.toml must ask for more features of {again:#?}");
+fn tests_of_one_crate_use_the_libraries_of_the_workspace() {
+    let workspace = libraries("--workspace");
+    for name in "engine host config transport raft replica acl cluster server admin node".split(' ')
+    {
+        let mut again = &libraries(&format!("-p cairn-{name} -p cairn-tests")) - &workspace;
+        again.retain(|line| !line.starts_with(&format!("cairn-{name} ")));
+        assert!(
+            again.is_empty(),
+            "cairn-{name} or cairn-tests must ask for more features of {again:#?}"
+        );
+    }
 }
 
 #[test]
