@@ -160,7 +160,7 @@ impl<'a> Fanout<'a> {
             route.run(&mut submission, self.session, self.stats).await?;
         }
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
-            count_effects(&self.stats, &batch.take_replies(replies));
+            count_effects(self.stats, &batch.take_replies(replies));
         };
         take_lane(route, &submission, self.memory, take).await
     }

@@ -102,7 +102,7 @@ impl Fanout<'_> {
             let mut batch = client.batch();
             let taken =
                 (batch.is_misrouted(), batch.is_unlogged(), batch.take_parts(), batch.take_rest());
-            count_effects(&self.stats, &batch.take_replies(&mut replies));
+            count_effects(self.stats, &batch.take_replies(&mut replies));
             taken
         };
         if rest.is_some() {
