@@ -32,9 +32,9 @@ jobs:
         run: |
           packaging/build
           docker save cairn | gzip >"target/packages/cairn-$(packaging/version)-image.tar.gz"
-      - name: Build the Python packages
+      - name: Build the Python wheels
         run: |
-          pipx run build --outdir target/packages client/python
+          pipx run build --wheel --outdir target/packages client/python
           CAIRN_BIN=$PWD/target/packages/cairn-$(packaging/version)-$(uname -m) \
             pipx run build --wheel --outdir target/packages client/python/server
       - name: Check the Rust client's crates
