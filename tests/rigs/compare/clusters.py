@@ -65,7 +65,9 @@ def sharding(bench: Bench) -> Section:
     with bench.start(bench.cairns(nodes=3) + bench.cairns(nodes=3, shards=bench.shards)) as servers:
         bench.preload(servers, SET)
         for name, load in loads.items():
-            samples = bench.compare(servers, load)
+            bench.warm_up(servers, load)
+            # Longer rounds, so that the timers of idle shards weigh less.
+            samples = bench.compare(servers, replace(load, seconds=2 * bench.seconds))
             for shards, label in [(1, "one shard"), (bench.shards, f"{bench.shards} shards")]:
                 own = {setup: it for setup, it in samples.items() if setup.shards == shards}
                 yield per_cpu_second(f"{name}, {label}", own)

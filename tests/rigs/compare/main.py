@@ -79,6 +79,7 @@ def parse_options() -> argparse.Namespace:
     add("--only", type=section_names, action="extend", help=f"any of {', '.join(SECTIONS)}")
     add("--all", action="store_true", help="add rows that the manual omits")
     add("--short", action="store_true", help="tiny defaults, to test the rig")
+    add("--minutes", type=positive(float), help="fail the sections that remain after this time")
     add("--traces-dir", type=Path, help="the key traces for --only traces")
     add("--build", default="--release", help="how Cairn was built, for the page (--release)")
     settings: list[tuple[str, Callable[[str], object], str, str]] = [
@@ -151,6 +152,7 @@ def prepare(options: argparse.Namespace) -> Bench:
         disk_dir=options.disk_dir.resolve(),
         traces_dir=options.traces_dir,
         is_thorough=options.all,
+        deadline=time.monotonic() + 60 * (options.minutes or math.inf),
     )
 
 

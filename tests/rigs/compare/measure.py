@@ -122,8 +122,14 @@ class Bench:
     traces_dir: Path | None
     # Whether to add the rows that only developers need.
     is_thorough: bool
+    # No measurement starts after this `time.monotonic`.
+    deadline: float
+
+    def _check_time(self) -> None:
+        kit.check(time.monotonic() < self.deadline, "the time of --minutes has passed")
 
     def start(self, setups: list[Setup]) -> AbstractContextManager[list[Deployment]]:
+        self._check_time()
         return running(setups, self.memory_dir, self.disk_dir)
 
     def cairns(self, **settings: Any) -> list[Setup]:
@@ -142,6 +148,7 @@ class Bench:
 
     @contextmanager
     def loading(self, server: Deployment, load: Load) -> Iterator[Generator]:
+        self._check_time()
         setup, server.loads_started = server.setup, server.loads_started + 1
         options = asdict(load) | {
             "ports": ",".join(map(str, server.entry_ports())),

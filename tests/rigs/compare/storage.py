@@ -40,7 +40,8 @@ def _one_capacity(bench: Bench, load: Load) -> Load:
 
 
 def _fill(bench: Bench, servers: list[Deployment], load: Load) -> None:
-    step = replace(load, clients=4, pipeline=64, seconds=0.1)
+    half_capacity = (bench.cache_mb << 19) // (load.value_bytes + KEY_OVERHEAD_BYTES)
+    step = replace(load, clients=4, pipeline=64, seconds=1, requests=half_capacity)
 
     def has_turned_over(server: Deployment) -> bool:
         bench.sample(server, step)
