@@ -188,7 +188,10 @@ class Load:
         def run(number: int) -> None:
             rng = random.Random(f"{self._seed}/{number}")
             while not self._is_over.wait(0.1):
-                with suppress(OSError), self._nodes[number % len(self._nodes)].connect() as it:
+                with (
+                    suppress(OSError, ReplyError),
+                    self._nodes[number % len(self._nodes)].connect() as it,
+                ):
                     talk(it, rng)
                     continue
                 self._count("disconnected", "")
