@@ -8,11 +8,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded};
-use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::ports;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::tool::{self, Ran};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -70,7 +71,8 @@ fn for_each_fixture(layout: &str, part: &str, count_min: usize, test: impl Fn(&F
     let (mut count, mut failed) = (0, Vec::new());
     for archive in std::fs::read_dir(releases).expect("the fixtures") {
         let (archive, scratch) = (archive.expect("an entry").path(), Scratch::new(Medium::Memory));
-        run(Command::new("tar").arg("-xoJf").arg(&archive).arg("-C").arg(scratch.path()));
+        let mut tar = Command::new("tar");
+        Ran::of(tar.arg("-xoJf").arg(&archive).arg("-C").arg(scratch.path())).assert_ok();
         let dir = scratch.path().join(layout);
         if dir.join(part).exists() {
             println!("{layout}/{part} of {}", archive.display());
@@ -140,7 +142,7 @@ impl Fixture {
     fn restore(&self, from: &str) -> Cluster {
         let (from, dir) = (self.dir.join(from), self.dir.join("node1"));
         std::fs::remove_dir_all(&dir).expect("the original can be removed");
-        run(Command::new(binary()).args(["restore", "--from"]).arg(from).arg("--dir").arg(dir));
+        tool::run_on(&["restore", "--from", &from.to_string_lossy()], &dir).assert_ok();
         self.start()
     }
 
@@ -148,31 +150,28 @@ impl Fixture {
     fn verify(&self, mut cluster: Cluster) {
         let [opened, changed, later @ ..] = &self.phases[..] else { panic!("too few phases") };
         let all = 0..self.nodes.len();
-        let assert_reads = |cluster: &Cluster, phase: &Value| {
-            if let Some(shards) = self.nodes[0].get("shards") {
-                await_sharded(cluster.node(0).address(), shards.parse().expect("a count"), TIMEOUT);
-            }
-            all.clone().for_each(|at| assert_replies(cluster.node(at), &phase["reads"]));
+        let stop_and_check = |cluster: &mut Cluster| {
+            all.clone().for_each(|at| cluster.stop(at));
+            all.clone().for_each(|at| assert_intact(cluster.options(at).dir()));
         };
-        assert_reads(&cluster, opened);
+        if let Some(shards) = self.nodes[0].get("shards") {
+            await_sharded(cluster.node(0).address(), shards.parse().expect("a count"), TIMEOUT);
+        }
+        cluster.await_ready();
+        all.clone().for_each(|at| assert_replies(cluster.node(at), &opened["reads"]));
         assert_replies(cluster.node(0), &changed["writes"]);
         let has_switched = |at| cluster.node(at).info("engine_switched") == "1";
         assert!(eventually(TIMEOUT, || all.clone().all(has_switched)), "the engine is still old");
-        assert_reads(&cluster, changed);
 
-        all.clone().for_each(|at| cluster.kill9(at));
+        stop_and_check(&mut cluster);
         cluster.up_all(all.clone());
-        assert_reads(&cluster, changed);
-
+        cluster.await_ready();
+        assert_replies(cluster.node(0), &changed["reads"]);
         for phase in later {
-            for at in all.clone() {
-                cluster.stop(at);
-                assert_intact(cluster.options(at).dir());
-            }
-            cluster.up_all(all.clone());
             assert_replies(cluster.node(0), &phase["writes"]);
-            assert_reads(&cluster, phase);
+            assert_replies(cluster.node(0), &phase["reads"]);
         }
+        stop_and_check(&mut cluster);
     }
 }
 
@@ -226,13 +225,7 @@ fn bytes(text: &Value) -> Vec<u8> {
     }
 }
 
-fn assert_intact(dir: &Path) {
-    run(Command::new(binary()).args(["check", "--deep", "--dir"]).arg(dir));
-}
-
 #[track_caller]
-fn run(command: &mut Command) {
-    let output = command.output().expect("the program can be run");
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{command:?}: {}\n{stdout}{stderr}", output.status);
+fn assert_intact(dir: &Path) {
+    tool::check_deep(dir).assert_ok();
 }

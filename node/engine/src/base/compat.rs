@@ -17,7 +17,7 @@ pub const ENGINE_VERSION: u16 = ENGINE_V6;
 
 /// The version activated by an upgrade operation in the log
 /// ([`encode_upgrade`](crate::encode_upgrade)). Later entries follow its rules, listed in
-/// `docs/internals/formats.md`; earlier entries replay unchanged.
+/// [`Rule`](cairn_protocol::compat::Rule); earlier entries replay unchanged.
 pub const ENGINE_V4: u16 = 4;
 
 /// The version that fences cluster operations. Its upgrade operation
