@@ -293,7 +293,13 @@ impl Store {
         self.revive_newest_dead_list()?;
         self.abandon_live_root(target)?;
         self.chains.has_rollback_garbage = self.has_garbage();
+        self.rollbacks += 1;
         Ok(SnapshotOutcome::Done)
+    }
+
+    /// Returns the number of rollbacks since the pool was opened. Each outdates caches of its data.
+    pub fn rollback_count(&self) -> u64 {
+        self.rollbacks
     }
 
     /// Replaces the live root with the newest snapshot's. The old root is freed later.

@@ -681,6 +681,22 @@ fn scripts_see_the_effects_of_pipelined_snapshot_commands() {
 }
 
 #[test]
+fn a_rollback_restores_functions_and_scripts() {
+    let (_scratch, node) = cairn_tests::node::standalone_node();
+    let mut conn = node.connect();
+    let library =
+        |n| format!("#!lua name=lib\nredis.register_function('f', function() return {n} end)");
+    ask(&mut conn, &["FUNCTION", "LOAD", &library(1)]);
+    ask(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
+    ask(&mut conn, &["FUNCTION", "LOAD", "REPLACE", &library(2)]);
+    let sha = ask(&mut conn, &["SCRIPT", "LOAD", COUNT]).text();
+    assert_eq!(ask(&mut conn, &["FCALL", "f", "0"]).int(), Some(2));
+    ask(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
+    assert_eq!(ask(&mut conn, &["FCALL", "f", "0"]).int(), Some(1));
+    assert_eq!(ask(&mut conn, &["SCRIPT", "EXISTS", &sha]).items()[0].int(), Some(0));
+}
+
+#[test]
 fn the_deepest_nesting_fits_a_nodes_stack() {
     let (_scratch, node) = cairn_tests::node::standalone_node();
     let script = r"local function nest(n)

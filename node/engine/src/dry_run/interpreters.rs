@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairn_lua::LuaVm;
 use cairn_protocol::database;
-use cairn_store::{Db, View};
+use cairn_store::{Db, Store, View};
 
 use super::scripts::Interpreter;
 use super::{DryRun, ScriptEnv, ScriptRequest};
@@ -34,6 +34,8 @@ pub struct Scripts {
     swept_ms: u64,
     /// The last result of [`Scripts::next_time_us`].
     last_us: u64,
+    /// The pool's rollback count when the caches were last valid.
+    rollbacks: u64,
 }
 
 struct TenantInterpreter {
@@ -77,6 +79,7 @@ impl Scripts {
             unsettled: Vec::new(),
             swept_ms: 0,
             last_us: 0,
+            rollbacks: 0,
         }
     }
 
@@ -120,6 +123,13 @@ impl Scripts {
     pub fn invalidate(&mut self) {
         self.common.invalidate();
         self.tenants.values_mut().for_each(|tenant| tenant.interpreter.invalidate());
+    }
+
+    /// Invalidates the script caches if a rollback has restored the stored scripts.
+    pub fn follow_rollbacks(&mut self, store: &Store) {
+        if std::mem::replace(&mut self.rollbacks, store.rollback_count()) != self.rollbacks {
+            self.invalidate();
+        }
     }
 
     /// Executes a command and appends its reply to `out`.

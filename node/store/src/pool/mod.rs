@@ -101,6 +101,8 @@ pub struct Store {
     pub(crate) dropped_trees: u64,
     /// Artifact references written since the pool was opened, including staged ones.
     pub(crate) artifact_puts: u64,
+    /// Rollbacks to a snapshot since the pool was opened.
+    pub(crate) rollbacks: u64,
     applied: (Term, LogIndex),
     clock_ms: u64,
     pub(crate) membership: Vec<u8>,
@@ -342,6 +344,7 @@ impl Store {
             features: sb.features,
             dropped_trees: 0,
             artifact_puts: 0,
+            rollbacks: 0,
             applied: sb.applied,
             clock_ms: sb.clock_ms,
             membership: sb.membership.clone(),

@@ -161,7 +161,7 @@ impl Proposer {
         engine: &mut Engine,
         at: OpEnv,
     ) -> SpeculationOutcome {
-        let mut scripts = replica.scripting.scripts(replica);
+        let mut scripts = replica.scripting.scripts(replica, engine);
         let (mut submissions, mut plain) = (Vec::new(), Vec::new());
         let (mut bytes, mut work, mut written, mut fatal) = (0, 0, 0u64, None);
         let evicts = self.may_evict_for_script(replica);

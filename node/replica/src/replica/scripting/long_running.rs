@@ -326,7 +326,7 @@ impl Scripting {
             engine.set_speculation_may_exceed(may_exceed);
             let before = SpeculationUsage::of(&engine);
             engine.pause_speculation();
-            (Arc::clone(engine.running()), self.scripts(replica), before)
+            (Arc::clone(engine.running()), self.scripts(replica, &engine), before)
         };
         let mut batch = submission.batch();
         replica.long_work.begin(&replica.read_data(), operations(batch.writes()));

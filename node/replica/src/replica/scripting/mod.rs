@@ -155,8 +155,12 @@ impl Scripting {
         self.count_receivers.get().map_or(0, |count| count(db, is_sharded, channel))
     }
 
-    /// Returns the interpreter, with a script cache valid for this term.
-    pub(super) fn scripts(&self, replica: &Replica) -> MappedMutexGuard<'_, Scripts> {
+    /// Returns the interpreter, with a script cache valid for this term and since the last rollback.
+    pub(super) fn scripts(
+        &self,
+        replica: &Replica,
+        engine: &Engine,
+    ) -> MappedMutexGuard<'_, Scripts> {
         let mut scripts = self.machine.lock();
         let term = if replica.is_standalone() { Term(0) } else { replica.view().term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
@@ -169,6 +173,7 @@ impl Scripting {
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
         scripts.set_shared(true);
+        scripts.follow_rollbacks(engine.store());
         scripts
     }
 
