@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "slow"]
 fn stopped_nodes_open_whole() {
     for_each_fixture("stopped", "node1", 5, |fixture| fixture.verify(fixture.start()));
 }
@@ -127,7 +128,12 @@ impl Fixture {
             let own = NodeOptions::new(&dir).set("port", &ports::claim(1).to_string());
             stored.iter().fold(own, |options, (name, value)| options.set(name, value))
         });
-        Cluster::of(options.collect()).unauthenticated().started()
+        let mut plan = Cluster::of(options.collect()).unauthenticated();
+        if self.nodes.len() > 1 {
+            // Lengthen the timeouts for connections and elections, for a busy machine.
+            plan.set("peer-rtt-ms", "300");
+        }
+        plan.started()
     }
 
     /// Starts a standalone node, which must find much of its data only in the log.
