@@ -28,6 +28,8 @@ pub const REMOVE: u32 = 256;
 const PROVEN: u32 = 512;
 /// Asks for the keys that the batch's scripts read.
 const REPORT_READS: u32 = 1 << 10;
+/// [`PeerRequest::ApplyLag`].
+const APPLY_LAG: u32 = 1 << 15;
 /// [`PeerRequest::Report`].
 pub const REPORT: u32 = 1 << 16;
 /// [`PeerRequest::ReadIndex`].
@@ -148,6 +150,11 @@ pub enum PeerRequest {
     /// Record accesses to keys that a follower has read. The format is in
     /// `node/engine/src/observe/recency/table.rs`.
     KeyAccesses(Bytes),
+    /// Asks for fewer writes, because this follower lags in applying them.
+    ApplyLag {
+        /// The size of the entries that it has applied since its last report.
+        applied_bytes: u64,
+    },
     /// Reply once the node enforces the current ACL users. Served by any node.
     Users {
         /// The users' change counter.
@@ -321,6 +328,9 @@ impl From<PeerRequest> for Forward {
                 count: 0,
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
+            PeerRequest::ApplyLag { applied_bytes } => {
+                Forward { count: 0, ..note(applied_bytes, APPLY_LAG, Bytes::new()) }
+            }
             PeerRequest::KeyAccesses(uses) => Forward { count: 0, ..note(0, USES, uses) },
             PeerRequest::Users { changes } => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
@@ -413,6 +423,7 @@ impl From<Forward> for PeerRequest {
                 )
             }
             () if has(READ_INDEX) => PeerRequest::ReadIndex(read_index::decode_shards(&payload)),
+            () if has(APPLY_LAG) => PeerRequest::ApplyLag { applied_bytes: session },
             () if has(USES) => PeerRequest::KeyAccesses(payload),
             () if has(USERS) => PeerRequest::Users { changes: session },
             () if has(REPORT) => PeerRequest::Report,
@@ -533,6 +544,7 @@ mod tests {
             (PeerRequest::Recency { since_ms: 7, from: 8 }, 1 << 31, 7),
             (PeerRequest::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
             (PeerRequest::Feed { classes: 3, upto: None }, 1 << 25, 3),
+            (PeerRequest::ApplyLag { applied_bytes: 17 }, 1 << 15, 17),
             (PeerRequest::MultiBatch(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
             (PeerRequest::Enqueue(waiting, received), 1 << 27, 7),
             (PeerRequest::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),

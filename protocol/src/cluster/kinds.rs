@@ -132,6 +132,4 @@ messages! {
     Messages = 15, since (0, 1): Messages => MessagesAck;
     /// A member's part in an erasure. The server defines the bytes.
     Erasure = 16, since (0, 2): Bytes => Bytes;
-    /// A lagging follower asks for fewer writes, and tells the bytes applied since its last report.
-    ApplyLag = 17, since (0, 2): u64 => ();
 }

@@ -381,7 +381,7 @@ macro_rules! choice {
     };
 }
 
-primitives! { () bool u8 u16 u32 u64 [u8; 16] }
+primitives! { bool u8 u16 u32 u64 [u8; 16] }
 newtypes! { NodeId(u64) ShardId(u32) LogIndex(u64) Term(u64) ClusterId([u8; 16]) SnapshotId([u8; 16]) Release([u8; 3]) }
 
 impl<T: Field> Field for Option<T> {

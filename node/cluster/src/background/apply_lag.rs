@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_host::clock;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::ids::LogIndex;
 use cairn_replica::replica::{Replica, Role};
 
@@ -83,7 +84,8 @@ async fn report_for_a_while(router: &Router, age_max_ms: i64) {
         let applied_bytes = total_bytes - std::mem::replace(&mut reported_bytes, total_bytes);
         let is_behind = age_ms(replica) > age_max_ms;
         if let (Role::Follower(Some(leader)), true) = (replica.raft.role(), is_behind) {
-            router.report_apply_lag(leader, applied_bytes).await;
+            // A lost report only delays the effect.
+            let _ = router.ask_leader(leader, PeerRequest::ApplyLag { applied_bytes }).await;
         }
     }
 }

@@ -319,10 +319,6 @@ impl Handler for Service {
                 Some(handler) => Box::pin(handler(request).map(|reply| Ok(Reply::Erasure(reply)))),
                 None => ready(Err(refused(RefusedCode::Unavailable, "it is not ready yet"))),
             },
-            Request::ApplyLag(applied_bytes) => ready(self.shard(shard).map(|router| {
-                router.replica().pace_writes_for(from, applied_bytes);
-                Reply::ApplyLag(())
-            })),
             Request::Messages(messages) => {
                 let taken = self.message_handler.get().map(|take| take(from, messages));
                 Box::pin(async move {

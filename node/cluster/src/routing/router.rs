@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::ThreadMetrics as Stats;
-use cairn_protocol::cluster::Request;
 use cairn_protocol::cluster::forward::{PeerRequest, index_of};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::ids::{LogIndex, NodeId};
@@ -14,7 +13,7 @@ use cairn_raft::runtime::{Instant, PausePoint};
 use cairn_replica::batch::{Submission, SubmissionOutcome};
 use cairn_replica::replica::{Replica, Role};
 use cairn_replica::tenant_scheduler::TenantPermit;
-use cairn_transport::{Call, CallError, Class};
+use cairn_transport::{CallError, Class};
 use parking_lot::{Mutex, RwLock};
 
 use super::chunked_replies::PendingReplies;
@@ -275,15 +274,6 @@ impl Router {
         request: PeerRequest,
     ) -> Result<Forwarded, CallError> {
         Locator::Raft(self).ask(leader, Class::Replication, request).await
-    }
-
-    /// Tells `leader` how much this lagging follower has applied since its last report.
-    pub(crate) async fn report_apply_lag(&self, leader: NodeId, applied_bytes: u64) {
-        let Some(transport) = self.replica.transport() else { return };
-        let (request, shard) = (Request::ApplyLag(applied_bytes), self.replica.shard());
-        let (class, deadline) = (Class::Replication, self.forwarder().probe_timeout());
-        // A lost report only delays the effect.
-        let _ = transport.call(Call { to: leader, class, shard, request, deadline }).await;
     }
 
     /// Asks the leader to remove a member permanently.

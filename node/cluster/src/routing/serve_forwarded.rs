@@ -138,6 +138,10 @@ impl Router {
                 self.replica.wait_for_engine().await;
                 Ok(self.serve_recency(since_ms, from))
             }
+            PeerRequest::ApplyLag { applied_bytes } => {
+                self.replica.pace_writes_for(from, applied_bytes);
+                Ok(done())
+            }
             PeerRequest::KeyAccesses(uses) => {
                 self.recency().await.count_reported(&uses, self.replica.wall_ms());
                 Ok(done())

@@ -606,7 +606,6 @@ fn sample_requests() -> Vec<(&'static str, Request)> {
             }),
         ),
         ("erasure", Request::Erasure(Bytes::from_static(b"question"))),
-        ("apply-lag", Request::ApplyLag(17)),
         (
             "hello-with-release",
             Request::Hello(Hello {
@@ -669,7 +668,6 @@ fn sample_replies() -> Vec<(&'static str, Reply)> {
             Reply::Refused(Refused { code: RefusedCode::Busy, text: "too much".to_owned() }),
         ),
         ("erasure", Reply::Erasure(Bytes::from_static(b"answer"))),
-        ("apply-lag", Reply::ApplyLag(())),
     ]
 }
 

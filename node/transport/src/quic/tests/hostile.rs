@@ -482,7 +482,8 @@ fn the_previous_release_is_accepted_but_gets_no_newer_request() {
     b.set_peer(NodeId(9), &address(&a));
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(unnamed_hello(PREVIOUS));
-    let call = Call { to: NodeId(9), request: Request::ApplyLag(1), ..read_index_call() };
+    let request = Request::Erasure(Default::default());
+    let call = Call { to: NodeId(9), request, ..read_index_call() };
     let refused = refused(RefusedCode::Version, "it has not been upgraded yet");
     assert_eq!(wait(b.call(call)), Err(CallError::Refused { to: NodeId(9), refused }));
     assert_eq!(b.peers()[0].links[0].calls, 0);
