@@ -40,7 +40,6 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::command::blocking::{blocking_key_positions, reads_streams, required_len};
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Spec, ValueType};
-use cairn_protocol::compat::Rule;
 use cairn_protocol::database;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_protocol::number::parse_u64;
@@ -52,7 +51,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use self::delivery_attempt::{AttemptScope, DeliveryAttempt, DeliveryHeader, Recipient, serves};
+use self::delivery_attempt::{DeliveryAttempt, DeliveryHeader, Recipient, serves};
 use self::queues::{Queues, WaiterSeq};
 use self::quotas::{DeliveryQuotas, MAX_ATTEMPTS_PER_TENANT};
 use self::ready_keys::{ReadyKey, WrittenKeys, collect_ready_keys};
@@ -379,7 +378,6 @@ impl WaitQueue {
         behind: usize,
     ) -> Vec<DeliveryAttempt> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
-        let tries_all = engine.store().supports(Rule::DeliveryFromAnyKey);
         let mut of_tenants = BTreeMap::<u64, usize>::new();
         while let Some(ready_key) = ready_keys.get(at).copied() {
             let tenant = database::tenant(ready_key.place.0.0);
@@ -405,15 +403,9 @@ impl WaitQueue {
             }
             let places = waiter.awaited_keys(engine);
             let called_for = places.iter().position(|(place, _)| *place == ready_key.place);
-            let (keys, taken) = match called_for {
-                Some(key) if !tries_all => (AttemptScope::One(places[key].1), None),
-                key => (
-                    AttemptScope::All,
-                    taken_instead(&waiter, &places[..key.unwrap_or(0)], &ready_keys),
-                ),
-            };
+            let taken = taken_instead(&waiter, &places[..called_for.unwrap_or(0)], &ready_keys);
             ready_keys[taken.unwrap_or(at)].count -= 1;
-            let next = DeliveryAttempt::new(wait_queue, waiter, behind, keys);
+            let next = DeliveryAttempt::new(wait_queue, waiter, behind, false);
             let mut more = Vec::new();
             let mut add = |op| collect_ready_keys(engine, &self.queues, &op, written, &mut more);
             next.operations().for_each(&mut add);
@@ -577,7 +569,7 @@ impl Waiters {
             (state.is_tried, state.end) = (true, None);
         }
         let submission = Submission::new();
-        let first = DeliveryAttempt::new(self, Arc::clone(waiter), 0, AttemptScope::AllAtFirst);
+        let first = DeliveryAttempt::new(self, Arc::clone(waiter), 0, true);
         submission.batch().set_deliveries(vec![first]);
         submission
     }

@@ -1,8 +1,8 @@
-//! Maps blocking commands to non-blocking operations that every build supports.
+//! Maps blocking commands to non-blocking operations.
 //!
-//! `BLPOP k l 5` is attempted as `LMPOP 2 k l LEFT`. When one of its keys may be ready, it is
-//! retried for that key alone ([`encode_for_key`]). Only the operation is logged and sent to other nodes;
-//! its reply is converted to the command's format ([`ReplyShape`]).
+//! `BLPOP k l 5` is attempted as `LMPOP 2 k l LEFT`, and again when one of its keys may be ready.
+//! Only the operation is logged and sent to other nodes; its reply is converted to the command's
+//! format ([`ReplyShape`]).
 //!
 //! XREAD and XREADGROUP block only with BLOCK. They are attempted unchanged, since the engine
 //! ignores that option.
@@ -255,17 +255,6 @@ pub fn moved_count(argv: Argv<'_>) -> u64 {
     argv.get(6).and_then(parse_u64).unwrap_or(1)
 }
 
-/// Appends `op` restricted to the key at position `at`.
-pub fn encode_for_key(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
-    let (argv, last) = (op.argv(), blocking_key_positions(op).last().unwrap_or(at));
-    if !matches!(op.command, CommandId::LMPop | CommandId::ZMPop) {
-        return encode_op(out, op.command, op.db, argv);
-    }
-    let mut words = vec![&argv[0], &b"1"[..], &argv[at]];
-    words.extend(argv.iter().skip(last + 1));
-    encode_op(out, op.command, op.db, Argv::from(&words[..]));
-}
-
 /// Whether an encoded reply is null.
 #[must_use]
 pub fn is_null_reply(reply: &[u8]) -> bool {
@@ -429,23 +418,18 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_can_be_restricted_to_one_key() {
+    fn a_client_waits_for_its_source_keys() {
         let rows = [
-            ("LMPOP 3 a b c LEFT COUNT 2", 3, "LMPOP 1 b LEFT COUNT 2", &[2, 3, 4][..]),
-            ("ZMPOP 1 a MIN", 2, "ZMPOP 1 a MIN", &[2]),
-            ("LMOVE a b LEFT LEFT", 1, "LMOVE a b LEFT LEFT", &[1]),
+            ("LMPOP 3 a b c LEFT COUNT 2", &[2, 3, 4][..]),
+            ("ZMPOP 1 a MIN", &[2]),
+            ("LMOVE a b LEFT LEFT", &[1]),
         ];
-        for (command, at, wanted, keys) in rows {
+        for (command, keys) in rows {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let argv = Argv::from(&words[..]);
             let op = encoded(resolve(argv).expect("a command").id, 1, &words);
             let op = OpRef::decode(&op).expect("encoded here");
             assert_eq!(blocking_key_positions(&op).collect::<Vec<_>>(), keys);
-            let mut one = Vec::new();
-            encode_for_key(&op, at, &mut one);
-            let one = OpRef::decode(&one).expect("encoded here");
-            let words: Vec<_> = one.argv().iter().map(String::from_utf8_lossy).collect();
-            assert_eq!((words.join(" ").as_str(), one.db), (wanted, 1));
         }
     }
 

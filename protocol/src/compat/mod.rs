@@ -51,8 +51,6 @@ pub enum Rule {
     DatabaseNames,
     /// Operations can carry request IDs. Their dedup records do not count towards the memory limit.
     Deduplication,
-    /// A delivery to a blocked client tries all its keys, not only the one that was written.
-    DeliveryFromAnyKey,
     /// FT.DROPINDEX accepts an index whose definition cannot be parsed.
     DropUnreadableIndex,
     /// Expiry times are stored in the trie instead of the expiry tree.
@@ -145,7 +143,6 @@ impl Rule {
             | Rule::BranchBases
             | Rule::DatabaseNames
             | Rule::Deduplication
-            | Rule::DeliveryFromAnyKey
             | Rule::DropUnreadableIndex
             | Rule::ExpiryInTrie
             | Rule::IndexOptions

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::{ApplyError, Effects, Engine, EntryApplier};
 use cairn_protocol::cluster::deliveries::{DeliveryAck, DeliveryResult};
-use cairn_protocol::command::blocking::{
-    blocking_key_positions, encode_for_key, is_null_reply, reads_streams,
-};
+use cairn_protocol::command::blocking::{blocking_key_positions, is_null_reply, reads_streams};
 use cairn_protocol::command::spec::ValueType;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
@@ -34,33 +32,22 @@ pub struct DeliveryAttempt {
     pub count: u32,
     /// The blocked client.
     pub waiter: Arc<Waiter>,
-    /// Whether this is the first attempt, which covers all keys.
+    /// Whether this is the attempt before the client is queued.
     pub is_first: bool,
     /// The term whose leader a majority confirmed after this attempt was made.
     pub confirmed_in: Option<Term>,
 }
 
-/// The keys that an attempt covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AttemptScope {
-    /// All keys, before the client is queued.
-    AllAtFirst,
-    /// All keys again. As in Redis, the first non-empty key in argument order serves the client.
-    All,
-    /// Only the key in this argument, as replicas before engine version 4 expect.
-    One(usize),
-}
-
 impl DeliveryAttempt {
-    /// Creates an attempt for `waiter`.
+    /// Creates an attempt for `waiter`. As in Redis, the first non-empty key in argument order
+    /// serves the client.
     pub fn new(
         waiters: &Arc<Waiters>,
         waiter: Arc<Waiter>,
         behind: usize,
-        keys: AttemptScope,
+        is_first: bool,
     ) -> DeliveryAttempt {
-        let (mut ops, is_first) = (Vec::new(), keys == AttemptScope::AllAtFirst);
-        let is_shared = waiters.is_shared();
+        let (mut ops, is_shared) = (Vec::new(), waiters.is_shared());
         if is_shared {
             let kept = Some(ResultRetention {
                 proto: waiter.proto(),
@@ -68,10 +55,7 @@ impl DeliveryAttempt {
             });
             DeliveryHeader { to: waiter.id(), is_first, kept }.encode(&mut ops);
         }
-        match keys {
-            AttemptScope::One(at) => encode_for_key(&waiter.decoded_op(), at, &mut ops),
-            AttemptScope::All | AttemptScope::AllAtFirst => ops.extend_from_slice(waiter.op()),
-        }
+        ops.extend_from_slice(waiter.op());
         let (waiters, count) = (Arc::clone(waiters), 1 + u32::from(is_shared));
         DeliveryAttempt { waiters, behind, ops, count, waiter, is_first, confirmed_in: None }
     }

@@ -88,12 +88,6 @@ impl Head {
         self.state.limit_bytes
     }
 
-    /// Whether the group has switched to engine version 5, whose leaders send a full sync to a
-    /// member that has only a placeholder.
-    pub fn allows_placeholders(&self) -> bool {
-        self.state.features & ENGINE_V5 != 0
-    }
-
     /// Returns the number of chunks in the transfer.
     pub fn chunks(&self) -> u64 {
         self.state.extents * (SLABS_PER_EXTENT / SLABS_PER_CHUNK)
@@ -105,7 +99,7 @@ impl Head {
     }
 
     /// Makes an import on tmpfs leave free slabs as holes, if the sender's pool takes only
-    /// [`space_bytes`](super::Export::space_bytes). Builds before engine version 5 expect no holes.
+    /// [`space_bytes`](super::Export::space_bytes). Pools before engine version 5 have no holes.
     #[must_use]
     pub fn sparse(self, space_bytes: u64) -> Head {
         let is_sparse = space_bytes < self.pool_bytes() && self.state.features & ENGINE_V5 != 0;

@@ -43,9 +43,6 @@ impl Replica {
         if self.location().import_space_bytes() + freed_bytes < head.space_bytes() {
             return Err("discarding it would not free enough".to_owned());
         }
-        if !head.allows_placeholders() {
-            return Err("the shard has not switched to engine version 5 yet".to_owned());
-        }
         if !self.has_majority_elsewhere(head).await {
             return Err("the other replicas that are up and current are not a majority".to_owned());
         }
