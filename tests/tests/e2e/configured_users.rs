@@ -48,6 +48,30 @@ fn only_changed_lines_replace_stored_users() {
 }
 
 #[test]
+fn a_name_that_is_not_utf8_follows_its_line() {
+    let scratch = Scratch::new(Medium::Memory);
+    let file = scratch.path().join("users.acl");
+    let mut options = NodeOptions::new(&scratch.path().join("node")).set("aclfile", text(&file));
+    for (line, password) in [
+        (&b"user j\xfc on >one\n"[..], "one"),
+        (&b"user j\xfc on >two\n"[..], "two"),
+        (&b""[..], "none"),
+    ] {
+        fs::write(&file, [lines("a").as_bytes(), line].concat()).expect("written");
+        let node = options.start();
+        let accepts = |name: &[u8], password: &str| {
+            let reply = node.connect().call(&[&b"AUTH"[..], name, password.as_bytes()]);
+            reply.expect("answered").text() == "OK"
+        };
+        for tried in ["one", "two"] {
+            assert_eq!(accepts(b"j\xfc", tried), tried == password, "{tried}, {password}");
+            assert!(!accepts("j\u{fffd}".as_bytes(), tried));
+        }
+        options = node.kill9();
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_file_that_the_node_wrote_is_no_change() {
     for (option, save) in [("aclfile", "ACL SAVE"), ("config", "CONFIG REWRITE")] {

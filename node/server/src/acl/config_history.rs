@@ -16,6 +16,8 @@ use super::user_store::Replacement;
 
 /// The item of `requirepass`. No user name contains a space.
 pub(super) const PASSWORD: &str = "option requirepass";
+/// Begins the item of a user whose name is not UTF-8. The name follows in hexadecimal.
+const HEX_NAME: &str = "hex ";
 /// The digest of a user that is not defined, or of a password that is given up.
 pub(super) const ABSENT: &str = "-";
 
@@ -23,6 +25,17 @@ const FILE: &str = "configured-users.json";
 const DIGEST_DIGITS: usize = 16;
 /// The ledger forgets an item's older values.
 const VALUES_MAX: usize = 256;
+
+/// Returns a user's item, which must be text for JSON.
+pub(super) fn item_of(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| format!("{HEX_NAME}{}", hex::encode(name)), str::to_owned)
+}
+
+/// Reverses [`item_of`].
+pub(super) fn name_of(item: &str) -> Vec<u8> {
+    let name = item.strip_prefix(HEX_NAME).and_then(|digits| hex::decode(digits).ok());
+    name.unwrap_or_else(|| item.as_bytes().to_vec())
+}
 
 /// Returns the digest of a password or of a user's rules.
 pub(super) fn digest(value: &[u8]) -> String {

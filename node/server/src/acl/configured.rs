@@ -13,7 +13,9 @@ use cairn_config::Settings;
 use cairn_host::entropy;
 use cairn_replica::recovery::RESTORED;
 
-use super::config_history::{ABSENT, History, Ledger, PASSWORD, Source, Version, digest};
+use super::config_history::{
+    ABSENT, History, Ledger, PASSWORD, Source, Version, digest, item_of, name_of,
+};
 use super::user_store::Draft;
 
 /// The users and the password in a node's configuration.
@@ -25,7 +27,7 @@ pub(super) struct Configured<'a> {
 
 impl<'a> Configured<'a> {
     pub fn new(settings: &'a Settings, users: &'a [User], is_standalone: bool) -> Configured<'a> {
-        let users = users.iter().map(|it| (String::from_utf8_lossy(it.name()).into_owned(), it));
+        let users = users.iter().map(|it| (item_of(it.name()), it));
         Configured { settings, users: users.collect(), is_standalone }
     }
 
@@ -128,7 +130,7 @@ impl<'a> Configured<'a> {
                 None => Some(self.first_revision(ledger, &item, brought_at)),
             };
             if kept_revision.is_none() || closes && item.as_bytes() == DEFAULT {
-                self.apply(item.as_bytes(), false, draft);
+                self.apply(&name_of(&item), false, draft);
             }
             let revision = kept_revision.unwrap_or_else(|| ledger.bring(&item, &digest));
             if digest != ABSENT {
@@ -214,7 +216,7 @@ impl<'a> Configured<'a> {
 
     /// Replaces a user, unless it is a tenant, with the configured one.
     fn apply(&self, name: &[u8], is_command: bool, draft: &mut Draft) {
-        let line = self.users.get(&*String::from_utf8_lossy(name)).map(|user| User::clone(user));
+        let line = self.users.get(&item_of(name)).map(|user| User::clone(user));
         let user = match draft.get(name) {
             stored if name == DEFAULT => self.default_user(stored, line, is_command),
             Some(stored) if stored.tenant().is_some() => return,

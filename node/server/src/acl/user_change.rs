@@ -9,7 +9,7 @@ use cairn_config::Settings;
 use cairn_host::entropy;
 use cairn_protocol::WireError;
 
-use super::config_history::{History, Ledger, PASSWORD, shorten};
+use super::config_history::{History, Ledger, PASSWORD, name_of, shorten};
 use super::configured::Configured;
 use super::password_check;
 use super::user_store::{Draft, UserStore};
@@ -253,7 +253,7 @@ fn names_at_start(
     history: Option<&History>,
 ) -> BTreeSet<Vec<u8>> {
     let mut names: BTreeSet<Vec<u8>> =
-        configured.items(history).into_iter().map(String::into_bytes).collect();
+        configured.items(history).iter().map(|item| name_of(item)).collect();
     if configured.may_be_upgraded(history) {
         names.extend(shared.acl.stored_rules().into_keys());
     }
