@@ -33,7 +33,12 @@ pub fn read_all(file: impl Read) -> Result<Vec<u8>, String> {
     if !bytes.contains(&b'\n') && bytes.trim_ascii().contains(&b'\r') {
         return Err("its lines end with CR alone: save it with LF or CRLF".to_owned());
     }
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    // Converting a file can add a second mark, which must not become part of a secret.
+    let mut text = &bytes[..];
+    while let Some(rest) = text.strip_prefix("\u{feff}".as_bytes()) {
+        text = rest;
+    }
+    Ok(text.to_vec())
 }
 
 /// Decodes a file that must be UTF-8.
@@ -89,6 +94,7 @@ mod tests {
             &b"# caf\xc3\xa9\nport 1\n"[..],
             b"\xef\xbb\xbf# caf\xc3\xa9\r\nport 1\r\n",
             b" # caf\xe9\n\tport 1",
+            b"\xef\xbb\xbf\xef\xbb\xbf# a\nport 1",
         ] {
             let bytes = read_all(saved).expect("text");
             assert_eq!(lines(&bytes).collect::<Vec<_>>(), [(2, &b"port 1"[..])]);
