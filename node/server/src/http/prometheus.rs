@@ -681,7 +681,7 @@ mod tests {
         rows
     }
 
-    /// `CAIRN_WRITE_DOCS=1 cargo test -p cairn-node --lib prometheus` regenerates the table.
+    /// `CAIRN_WRITE_DOCS=1 cargo test --workspace --lib prometheus` regenerates the table.
     #[test]
     fn the_documentation_matches_the_metrics() {
         const MARKS: [&str; 2] =
