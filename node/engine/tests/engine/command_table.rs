@@ -10,7 +10,7 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
 
-use super::harness::{Replica, Rng, StoredKey, content, seeds};
+use super::harness::{Replica, Rng, StoredKey, content};
 use super::request_generator::{RequestParams, TYPES, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -45,7 +45,8 @@ fn deliver(replica: &mut Replica, keys: u64) {
 #[ignore = "slow"]
 fn every_change_dirties_watches() {
     let (mut changing, mut rows) = (BTreeSet::new(), writes().cycle());
-    for seed in seeds(10) {
+    // It takes this many seeds for every command to change a key.
+    for seed in cairn_protocol::seeds::exactly(10) {
         println!("seed {seed}");
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
         let style = RequestParams { keys: 3, members: 10, typical: 3, now_ms: START_MS };
@@ -161,6 +162,8 @@ fn size_dependent_reads_are_deferred() {
             Effort::Long => continue,
             // Internal commands have no argument specs to generate from.
             _ if spec.is_internal() => continue,
+            // It copies its values, so a large reply must wait for the buffer budget.
+            Effort::Short if spec.id == CommandId::MGet => true,
             Effort::Short => false,
             _ => true,
         };
