@@ -58,7 +58,7 @@ pub struct Key {
 impl Key {
     pub fn new(owner: u64, index: u64) -> Key {
         let kind = match index % 20 {
-            _ if index % KEYS_PER_LARGE == 0 => Kind::Large,
+            _ if index.is_multiple_of(KEYS_PER_LARGE) => Kind::Large,
             0..9 => Kind::String,
             9..11 => Kind::Expiring,
             11 => Kind::Scripted,

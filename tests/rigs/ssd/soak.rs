@@ -279,7 +279,7 @@ impl<'a> Worker<'a> {
     /// written through.
     fn connect(&mut self) -> Option<&mut Conn> {
         self.commands += 1;
-        if self.connection.is_none() || self.commands % COMMANDS_PER_CONNECTION == 0 {
+        if self.connection.is_none() || self.commands.is_multiple_of(COMMANDS_PER_CONNECTION) {
             let nodes = self.soak.nodes;
             self.connection = nodes.iter().find_map(|_| {
                 self.node = (self.node + 1) % nodes.len();
