@@ -185,7 +185,10 @@ impl Connection {
             client.set_user(&session.user);
         }
         let socket = Socket::new(&thread, stream, Arc::clone(&client));
-        let placed_version = thread.shared.io_threads.version();
+        let version = thread.shared.io_threads.version();
+        // If the thread was retired while the connection was on its way, it must move again.
+        let is_retired = thread.number >= thread.shared.io_threads.serving();
+        let placed_version = version.wrapping_sub(is_retired.into());
         client.io_thread.store(thread.number, Ordering::Relaxed);
         let mut connection = Connection {
             decoder: RequestDecoder::new(session.limits(&settings)),
