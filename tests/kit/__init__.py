@@ -13,6 +13,7 @@ from .servers import (
     Redis,
     Server,
     clean_environment,
+    cpu_seconds,
     free_ports,
     parse_options,
 )
@@ -34,6 +35,7 @@ __all__ = [
     "bystander",
     "check",
     "clean_environment",
+    "cpu_seconds",
     "free_ports",
     "parse_options",
     "percentile",

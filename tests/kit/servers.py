@@ -8,6 +8,7 @@ import secrets
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -51,6 +52,14 @@ def clean_environment() -> dict[str, str]:
     """Return the environment without the variables that a node would read as options."""
     prefixes = ("CAIRN_", "REDIS_", "VALKEY_")
     return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
+
+
+def cpu_seconds(pid: int) -> float:
+    # The clock of clock_getcpuclockid(3): schedstat's run time, including threads that have exited.
+    own = time.clock_gettime(~pid << 3 | 2)
+    # cutime and cstime cover the child processes that rewrite an AOF.
+    children = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()[13:15]
+    return own + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
 
 
 def parse_options(line: str) -> dict[str, str]:

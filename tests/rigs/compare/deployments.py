@@ -1,7 +1,6 @@
 """The servers of one setup, and the CPU time and RAM that they use."""
 
 import json
-import os
 import re
 import time
 from collections import Counter
@@ -41,14 +40,6 @@ class Setup:
     @property
     def is_logged(self) -> bool:
         return self.program.is_cairn or bool(self.sync)
-
-
-def cpu_seconds(pid: int) -> float:
-    # The clock of clock_getcpuclockid(3): schedstat's run time, including threads that have exited.
-    own = time.clock_gettime(~pid << 3 | 2)
-    # cutime and cstime cover the child processes that rewrite an AOF.
-    children = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()[13:15]
-    return own + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
 
 
 def _cairn_nodes(setup: Setup, directory: Path) -> list[kit.Server]:
@@ -135,7 +126,7 @@ class Deployment:
         kit.until(f"{count} balanced shards", is_balanced, UNAVAILABLE, interval_s=0.1)
 
     def cpu_seconds(self) -> float:
-        return sum(cpu_seconds(node.pid) for node in self.nodes)
+        return sum(kit.cpu_seconds(node.pid) for node in self.nodes)
 
     def ram_bytes(self) -> int:
         """Return the anonymous memory and the size of the files, which must be on tmpfs."""

@@ -9,7 +9,9 @@ import unittest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from deployments import Program, Setup, cpu_seconds
+from kit import cpu_seconds
+
+from deployments import Program, Setup
 from main import ROOT, replace_figures
 from measure import rotated
 from report import Row, cells, ratio
