@@ -12,6 +12,7 @@ use cairn_protocol::cluster::message::{
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_store::{Export, Head, StoreError, TransferError};
 use cairn_transport::CallError;
+use futures_util::future::join;
 use openraft::type_config::TypeConfigExt;
 
 use super::chunk_reader::read_chunk;
@@ -23,10 +24,6 @@ use crate::{messages, runtime};
 
 /// Timeout of one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum sleep after a chunk. The sender sleeps as long as the chunk took, leaving half its time
-/// to clients; the cap avoids penalizing a slow link.
-const MAX_THROTTLE: Duration = Duration::from_millis(8);
 
 /// Sends a pool to `peer` and returns the peer's resulting vote.
 ///
@@ -55,24 +52,39 @@ pub async fn send(
     let (from, chunks) = (progress.next_chunk, head.chunks());
     sending.record_progress(from);
     tracing::info!("sending a snapshot to node {to}, from chunk {from} of {chunks}");
+    let read = async |chunk| {
+        if let Some(group) = group.upgrade() {
+            wait_for_engine(&*group).await;
+        }
+        if offer.is_withdrawn() {
+            return Err(broken("this snapshot is no longer available".to_owned()));
+        }
+        let start = runtime::current().now();
+        let payload = read_payload(offer.export(), &group, chunk).map_err(|why| {
+            offer.withdraw();
+            broken(why)
+        });
+        // Leave half of this thread's time to clients.
+        TypeConfig::sleep(runtime::current().now() - start).await;
+        payload
+    };
+    let mut ahead = None;
     while progress.next_chunk < head.chunks() {
         if messages::from_vote(progress.vote) > messages::from_vote(vote) {
             return Ok(progress.vote);
         }
         let chunk = progress.next_chunk;
-        if let Some(group) = group.upgrade() {
-            wait_for_engine(&*group).await;
-        }
-        let start = runtime::current().now();
-        if offer.is_withdrawn() {
-            return Err(broken("this snapshot is no longer available".to_owned()));
-        }
-        let payload = read_payload(offer.export(), &group, chunk).map_err(|why| {
-            offer.withdraw();
-            broken(why)
-        })?;
+        let payload = match ahead.take() {
+            Some((number, payload)) if number == chunk => payload?,
+            _ => read(chunk).await?,
+        };
         let piece = SnapshotChunk { id, vote, chunk, records: 1, payload };
-        let next = ask(peer, Request::SnapshotChunk(piece)).await?;
+        let following = async {
+            if chunk + 1 < chunks { Some((chunk + 1, read(chunk + 1).await)) } else { None }
+        };
+        let next;
+        (next, ahead) = join(ask(peer, Request::SnapshotChunk(piece)), following).await;
+        let next = next?;
         if next.next_chunk <= chunk {
             return Err(broken(format!(
                 "the snapshot transfer to node {to} is stalled at chunk {chunk}"
@@ -80,7 +92,6 @@ pub async fn send(
         }
         progress = next;
         sending.record_progress(progress.next_chunk);
-        TypeConfig::sleep((runtime::current().now() - start).min(MAX_THROTTLE)).await;
     }
     let end = SnapshotEnd { id, vote, chunks: head.chunks() };
     let (mut was_silent, mut steps, mut backoff) = (false, chunks, Backoff::slow());
