@@ -2,7 +2,8 @@
 //!
 //! A shard records a flush, rollback or deletion as it applies the operation, so the event exists if
 //! and only if the change happened. The client's node [signs](sign) such an operation with the user.
-//! Events that belong to no operation on data go to the first shard.
+//! The first shard has all other events. A write to its users, settings or shard map is signed with
+//! the whole event.
 //!
 //! ```text
 //!  0  kind u8
@@ -201,11 +202,20 @@ pub fn split_signature(name: &[u8]) -> (&[u8], Option<&[u8]>) {
     }
 }
 
-/// Returns the user who signed an operation.
+/// Whether an operation's signature is an encoded event, rather than a user.
+#[must_use]
+#[inline]
+pub fn carries_event(op: &OpRef<'_>) -> bool {
+    op.db == crate::database::STAGE && matches!(op.command, CommandId::Set | CommandId::DelEx)
+        || op.command == CommandId::InternalShardMap
+}
+
+/// Returns an operation's signature.
 #[must_use]
 #[inline]
 pub fn signer<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
-    let may_be_signed = is_recorded(op.command) || op.command == CommandId::InternalTenant;
+    let may_be_signed =
+        is_recorded(op.command) || op.command == CommandId::InternalTenant || carries_event(op);
     may_be_signed.then(|| split_signature(op.argv().get(0)?).1)?
 }
 

@@ -21,9 +21,12 @@ pub enum Action {
     FlushDb(u8),
     /// Flush all databases.
     FlushAll,
-    /// Divide one of the databases 1 to 15 by slot.
+    /// Divide one of the databases 0 to 15 by slot.
     ShardDatabase(u8),
-    /// Apply this encoded operation, which changes the functions or a sharded database's indexes.
+    /// Make one of them whole, once its keys are on one shard.
+    UnshardDatabase(u8),
+    /// Apply this encoded operation, which changes the functions, the defaults of named databases, or
+    /// a sharded database's indexes or settings.
     Write(Vec<u8>),
 }
 
@@ -40,6 +43,7 @@ impl Action {
             Action::FlushDb(0) => ("fd", &[]),
             Action::FlushDb(db) => ("fn", &[*db]),
             Action::ShardDatabase(db) => ("sd", &[*db]),
+            Action::UnshardDatabase(db) => ("ud", &[*db]),
             Action::FlushAll => ("fa", &[]),
             Action::Write(op) => ("op", op),
         };
@@ -64,6 +68,7 @@ impl Action {
             "fd" => Action::FlushDb(0),
             "fn" => Action::FlushDb(db?),
             "sd" => Action::ShardDatabase(db?),
+            "ud" => Action::UnshardDatabase(db?),
             "fa" => Action::FlushAll,
             "op" => Action::Write(name),
             _ => return None,
@@ -79,8 +84,9 @@ impl Action {
             Action::Rollback { .. } => "CAIRN.SNAPSHOT ROLLBACK",
             Action::FlushDb(_) => "FLUSHDB",
             Action::ShardDatabase(_) => "CAIRN.CLUSTER SHARD-DB",
+            Action::UnshardDatabase(_) => "CAIRN.CLUSTER UNSHARD-DB",
             Action::FlushAll => "FLUSHALL",
-            Action::Write(_) => "a change of the functions or indexes",
+            Action::Write(_) => "a change of the functions, indexes or settings",
         }
     }
 }
@@ -120,6 +126,7 @@ mod tests {
             Action::FlushDb(0),
             Action::FlushDb(15),
             Action::ShardDatabase(1),
+            Action::UnshardDatabase(0),
             Action::FlushAll,
             Action::Write(vec![0, 255]),
         ] {

@@ -3,6 +3,7 @@
 //! A cluster that was never sharded has no map: its first shard owns all [units](Unit).
 
 mod assignment;
+mod databases;
 mod grouping;
 mod key_groups;
 mod unit;
@@ -147,6 +148,20 @@ impl ShardMap {
         self.owned.iter().any(|owned| owned.shard != owned.before)
     }
 
+    /// Whether the first shard still has units, as it does until the first split is complete.
+    #[must_use]
+    pub fn has_units_on_first(&self) -> bool {
+        self.owned.iter().any(|owned| owned.before == ShardId::FIRST)
+    }
+
+    /// Whether one shard has all data, and no database but 0 is divided into units.
+    #[must_use]
+    pub fn is_undivided(&self) -> bool {
+        let Some(RangeOwner { shard, .. }) = self.owned.first() else { return false };
+        let is_there = |it: &RangeOwner| it.shard == *shard && it.before == *shard;
+        self.owned.iter().all(|owned| is_there(owned) && owned.run.first.series() == 0)
+    }
+
     /// Returns the shards that own units of a database, including migration sources and targets.
     #[must_use]
     pub fn shards_of(&self, db: u64) -> BTreeSet<ShardId> {
@@ -255,7 +270,7 @@ impl ShardMap {
         for line in lines {
             map.read_line(line).ok_or_else(|| ParseMapError(line.to_owned()))?;
         }
-        map.sharded = map.owned.iter().map(|owned| owned.run.first.series().into()).collect();
+        map.index_sharded();
         let mut ranges = map.owned.iter().map(|owned| owned.run);
         for mut rest in map.all_units().map(Some) {
             while let Some(open @ UnitRange { first, .. }) = rest {
@@ -288,7 +303,7 @@ impl ShardMap {
                 self.recovering.insert(ShardId(words.next()?.parse().ok()?));
             }
             "discards" => self.discards = words.next()?.parse().ok()?,
-            "groups" | "group" => self.groups.read_line(line)?,
+            "groups" | "group" | "whole" => self.groups.read_line(line)?,
             "ungrouped" => {
                 let db = words.next()?.parse().ok()?;
                 self.ungrouped.push((db, KeyPattern::decode(words.next()?)?));
@@ -399,7 +414,11 @@ mod tests {
         assert_eq!(Unit::of(0, b"foo").get(), 12182);
         assert_eq!(Unit::of(0, b"{foo}1"), Unit::of(0, b"foo"));
         assert_eq!((Unit::of(1, b"a"), Unit::of(15, b"b")), (unit(SLOTS), Unit::LAST));
-        assert_eq!((unit(5).slots().count(), Unit::LAST.slots().count()), (1, 16384));
+        let slots = |sharded: ShardedDatabases| {
+            [unit(0), unit(5), Unit::LAST].map(|unit| sharded.slots_of(unit).len())
+        };
+        assert_eq!(slots(ShardedDatabases::default()), [1, 1, 16384]);
+        assert_eq!(slots(ShardedDatabases::from_iter([15]).with_zero(false)), [16384, 0, 0]);
         assert_eq!((unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
     }
 

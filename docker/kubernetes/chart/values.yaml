@@ -15,9 +15,9 @@ replicas: 3
 # Data memory limit per node, such as 512mb, 4gb or 1.5Gi.
 memory: 1gb
 # Number of shards, or `auto` to follow the data and the nodes.
-# With one shard, every node holds all data. Sharding is irreversible.
+# With one shard, every node holds all data. A sharded release cannot be set back to 1, but `auto` can return to it.
 shards: 1
-# Databases to shard by slot besides database 0, for example [1, 2]. Also irreversible.
+# Databases to shard by slot at once, for example [1, 2].
 shardDatabases: []
 # Replication factor when there are several shards.
 replicasPerShard: 3

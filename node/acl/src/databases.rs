@@ -228,6 +228,7 @@ fn needs_all_databases(spec: &Spec, argv: Argv<'_>) -> bool {
     use CommandId as Id;
     match spec.id {
         Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin | Id::Sync => true,
+        Id::DbDefault | Id::DbDefaults => true,
         Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot | Id::ClusterSlotStats => true,
         id if changes_scripts(id) => true,
         // Invalidation messages name keys without their database.

@@ -111,12 +111,17 @@ pub fn key(name: &[u8]) -> Vec<u8> {
     [USER, name].concat()
 }
 
-/// Adds a compare-and-set, in which `None` means absent. The reply is nil or 0 on a mismatch.
-pub fn push_replace(batch: &mut Batch, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+/// Returns the command for a compare-and-set, in which `None` means absent. Its reply is nil or 0 on a
+/// mismatch.
+pub fn replacement<'a>(
+    key: &'a [u8],
+    old: Option<&'a [u8]>,
+    new: Option<&'a [u8]>,
+) -> (CommandId, Vec<&'a [u8]>) {
     match (old, new) {
-        (Some(old), Some(new)) => write(batch, CommandId::Set, &[key, new, b"IFEQ", old]),
-        (None, Some(new)) => write(batch, CommandId::Set, &[key, new, b"NX"]),
-        (old, None) => write(batch, CommandId::DelEx, &[key, b"IFEQ", old.unwrap_or_default()]),
+        (Some(old), Some(new)) => (CommandId::Set, vec![b"set", key, new, b"IFEQ", old]),
+        (None, Some(new)) => (CommandId::Set, vec![b"set", key, new, b"NX"]),
+        (old, None) => (CommandId::DelEx, vec![b"delex", key, b"IFEQ", old.unwrap_or_default()]),
     }
 }
 

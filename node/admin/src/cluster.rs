@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use cairn_host::units::human_bytes;
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::resp::Value as Reply;
 use serde_json::Value;
 
@@ -36,7 +37,9 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
         }
         ClusterAction::Shards { count, databases, yes } => {
             if count != "1" {
-                confirm_sharding(&status(&mut node.client)?, databases, *yes)?;
+                let status = status(&mut node.client)?;
+                let is_first = items(&status["shards"]).len() <= 2;
+                confirm_sharding(&status, is_first, databases, *yes)?;
             }
             let mut words = vec!["shards", count];
             words.extend((!databases.is_empty()).then_some("databases"));
@@ -47,9 +50,13 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
             count.map_or(Ok(()), |count| await_resharding(&mut node, count))
         }
         ClusterAction::ShardDb { db, yes } => {
-            confirm_sharding(&status(&mut node.client)?, std::slice::from_ref(db), *yes)?;
+            confirm_sharding(&status(&mut node.client)?, false, std::slice::from_ref(db), *yes)?;
             node.request(&["shard-db", db], &[])?;
-            await_database(&mut node, db)
+            await_migration(&mut node, |it| !is_whole(it, db), &format!("database {db} is sharded"))
+        }
+        ClusterAction::UnshardDb { db } => {
+            node.request(&["unshard-db", db], &[])?;
+            await_migration(&mut node, |it| is_whole(it, db), &format!("database {db} is whole"))
         }
         ClusterAction::AddGroup { patterns, db } => {
             change_group(&mut node, &["group", "add", db], patterns, "the keys are together")
@@ -123,31 +130,32 @@ fn remove(node: &mut Poller<'_>, names: &[String]) -> Result<(), String> {
 }
 
 /// Names the commands that sharding would reject, and asks at a terminal whether to proceed. A script
-/// must confirm that it breaks them.
+/// must confirm that it breaks them. The first split can divide database 0 too.
 fn confirm_sharding(
     status: &Value,
+    is_first_split: bool,
     databases: &[String],
     is_confirmed: bool,
 ) -> Result<(), String> {
     let warnings = databases.iter().map(|db| {
         cross_slot_warning(status, db).unwrap_or_else(|| {
-            format!("Database {db} will have no snapshots, branches or settings of its own.")
+            format!("Database {db} will have no snapshots or branches of its own.")
         })
     });
-    let warnings: Vec<String> =
-        cross_slot_warning(status, "0").into_iter().chain(warnings).collect();
+    let of_zero = cross_slot_warning(status, "0").filter(|_| is_first_split);
+    let warnings: Vec<String> = of_zero.into_iter().chain(warnings).collect();
     warnings.iter().for_each(|warning| eprint_line(warning));
     if warnings.is_empty() || is_confirmed {
         return Ok(());
     }
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        let mut all = databases.iter().map(String::as_str).chain(["0"]);
+        let mut all = databases.iter().map(String::as_str).chain(is_first_split.then_some("0"));
         return match all.any(|db| cross_slot_warning(status, db).is_some()) {
             true => Err("nothing was changed: add --yes to shard the data anyway".to_owned()),
             false => Ok(()),
         };
     }
-    eprint_line("A sharded database cannot become whole again. Shard the data anyway? [y/N]");
+    eprint_line("Shard the data anyway? [y/N]");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|error| format!("standard input: {error}"))?;
     match answer.trim().to_ascii_lowercase().as_str() {
@@ -258,12 +266,6 @@ fn await_replacement(node: &mut Poller<'_>, lost: &[String]) -> Result<(), Strin
     await_migration(node, are_replaced, "the slots are available again")
 }
 
-/// Waits until the keys of a newly sharded database are in place.
-fn await_database(node: &mut Poller<'_>, db: &str) -> Result<(), String> {
-    let is_sharded = |status: &Value| sharded_databases(status).iter().any(|it| it == db);
-    await_migration(node, is_sharded, &format!("database {db} is sharded"))
-}
-
 /// Requests a change of the key groups, and waits until their keys are in place.
 fn change_group(
     node: &mut Poller<'_>,
@@ -276,8 +278,9 @@ fn change_group(
     await_migration(node, |status| status["key_group_revision"].as_u64() > before, done)
 }
 
-fn sharded_databases(status: &Value) -> Vec<String> {
-    items(&status["sharded_databases"]).iter().map(Value::to_string).collect()
+fn is_whole(status: &Value, db: &str) -> bool {
+    let has = |list: &str| items(&status[list]).iter().any(|it| it.as_u64() == db.parse().ok());
+    if db == "0" { has("whole_databases") } else { !has("sharded_databases") }
 }
 
 /// Shows progress until a node has no replicas except that of the first shard, which every node
@@ -406,8 +409,11 @@ fn text(status: &Value) -> String {
     if let Some(operation) = status["operation"].as_str() {
         let _ = writeln!(out, "An operation on all shards is under way: {operation}.");
     }
-    if let databases @ [_, ..] = &sharded_databases(status)[..] {
-        let _ = writeln!(out, "Sharded databases: 0, {}.", databases.join(", "));
+    if list("shards").len() > 1 {
+        let all = (0..CLASSIC).map(|db| db.to_string());
+        let sharded = Vec::from_iter(all.filter(|db| !is_whole(status, db))).join(", ");
+        let sharded = if sharded.is_empty() { "none" } else { &sharded };
+        let _ = writeln!(out, "Sharded databases: {sharded}.");
     }
     for group in list("key_groups") {
         let patterns: Vec<_> = items(&group["patterns"]).iter().filter_map(Value::as_str).collect();

@@ -46,6 +46,7 @@ pub use commands::artifacts::ArtifactStep;
 pub use commands::cross_shard::{Exported, check_export_size, encode_reserve};
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
+pub use commands::databases::settings::parse_default;
 pub use commands::internal::{
     StageChunk, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
     encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
@@ -83,10 +84,10 @@ pub use keyspace::ownership::{
     encode_units, encode_units_under, is_shardable,
 };
 pub use keyspace::page_lookups::{add_lookups, add_lookups_of_ops};
+pub use keyspace::policies::{Defaults, PROTECTED_POLICY, Policy, remote_bytes};
 pub use keyspace::prefetch::{
     Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,
 };
-pub use keyspace::protected_families::{PROTECTED_POLICY, is_protected};
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged_arguments::LOST_STAGE;
 pub use keyspace::system_records;
@@ -113,7 +114,7 @@ pub use transfer::migration::{
 pub use transfer::rdb_export::{
     ExportOptions, ExportStats, IMPORT_LEDGER, Omitted, Server, export,
 };
-pub use transfer::shared_definitions::{FunctionRecords, try_index_change};
+pub use transfer::shared_definitions::{FunctionRecords, check_policy_change, try_index_change};
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use transfer::temporary_pool::TemporaryPool;
 pub use values::encoding_limits::{LIMITS, Limit, LimitKind, Limits};

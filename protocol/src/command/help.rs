@@ -337,7 +337,7 @@ pub(super) const LAYOUT: &[&str] = &[
     "REPLICAS <count>",
     "    Set the replication factor, capped at the number of nodes.",
     "SHARD-DB <db>",
-    "    Divide one of the databases 1 to 15 among all shards by hash slot.",
+    "    Divide one of the databases 0 to 15 among all shards by hash slot.",
     "SHARDS <count>|AUTO [DATABASES <db> [<db> ...]]",
     "    Reshard the data online to this many shards, or let the number follow the data.",
     "    The first time, DATABASES divides those databases by hash slot too.",
@@ -345,6 +345,8 @@ pub(super) const LAYOUT: &[&str] = &[
     "    Return the placement of shards on nodes, as JSON.",
     "UNDRAIN <node>",
     "    Allow replicas on a drained node again.",
+    "UNSHARD-DB <db>",
+    "    Move a sharded database to one shard, where it becomes whole again.",
 ];
 
 pub(super) const COMMANDLOG: &[&str] = &[
@@ -411,6 +413,10 @@ pub(super) const DB: &[&str] = &[
     "CHANGES <key> (SNAPSHOT <name> | DB <db> | BASE) [LIMIT <offset> <count>]",
     "    [MAXLEN <bytes>]",
     "    Return the old and new values of <key>, by field and member.",
+    "DEFAULT <pattern> [RESET] [MAXMEMORY <bytes>] [POLICY <policy>]",
+    "    Set rules for the databases with this name, or prefix followed by *.",
+    "DEFAULTS",
+    "    Return those patterns and their rules.",
     "DIFF <cursor> (SNAPSHOT <name> | DB <db> | BASE) [COUNT <count>]",
     "    Return a cursor, and the keys that are added, changed and removed here.",
     "DROP <name>",

@@ -896,6 +896,8 @@ command_ids! {
     LayoutDiscard = 738,
     /// `CAIRN.CLUSTER SHARD-DB`
     LayoutShardDb = 739,
+    /// `CAIRN.CLUSTER UNSHARD-DB`
+    LayoutUnshardDb = 727,
     /// `CAIRN.CLUSTER GROUP`
     LayoutGroup = 728,
     /// `CAIRN.CLUSTER ACCEPT-COPIES`
@@ -976,6 +978,10 @@ command_ids! {
     DbMerge = 985,
     /// `CAIRN.DB CHANGES`
     DbChanges = 986,
+    /// `CAIRN.DB DEFAULT`
+    DbDefault = 987,
+    /// `CAIRN.DB DEFAULTS`
+    DbDefaults = 988,
     /// `CAIRN.TENANT`
     Tenant = 990,
     /// `CAIRN.TENANT CREATE`

@@ -110,6 +110,8 @@ pub enum Rule {
     // Version 6.
     /// The indexes of a sharded database change only in cluster operations.
     AtomicDefinitions,
+    /// Database 0 and sharded databases can have a quota and a policy, and names can have defaults.
+    DatabasePolicies,
     /// A consumer group stops counting `entries-read` when it skips a deleted entry.
     EntriesReadAfterGap,
     /// Signed operations are recorded in the event log.
@@ -184,6 +186,7 @@ impl Rule {
             Rule::EventLog | Rule::ForkFromRelative => 6,
             Rule::EntriesReadAfterGap | Rule::FullStreamState | Rule::KeyGroups => 6,
             Rule::AtomicDefinitions
+            | Rule::DatabasePolicies
             | Rule::ExemptSettings
             | Rule::MergeUnits
             | Rule::ProtectedFamilies

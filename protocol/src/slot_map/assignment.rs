@@ -5,7 +5,9 @@
 //! exception is the first migration of a newly sharded database, whose source confirms the map, and
 //! that of a changed key group, which the groups' revision fences.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 
 use super::{RangeOwner, ShardMap, Unit, UnitRange};
 use crate::ids::ShardId;
@@ -15,10 +17,9 @@ impl ShardMap {
     /// Returns the number of slots assigned to each shard that has any.
     #[must_use]
     pub fn slot_counts(&self) -> BTreeMap<ShardId, usize> {
-        let slots = self.sharded.units_of(0);
         let mut counts = BTreeMap::new();
-        for owned in self.owned.iter().filter(|owned| owned.run.first.db() == 0) {
-            *counts.entry(owned.shard).or_default() += usize::from(owned.run.overlap(slots));
+        for RangeOwner { run, shard, .. } in self.owned.iter().filter(|it| it.run.first.db() == 0) {
+            *counts.entry(*shard).or_default() += usize::from(run.overlap(UnitRange::SLOTS));
         }
         counts
     }
@@ -104,18 +105,6 @@ impl ShardMap {
         self.discards = self.discards.saturating_add(1);
     }
 
-    /// Divides one of the databases 1 to 15 by slot. No migration may be in progress.
-    pub fn shard_database(&mut self, db: u64) {
-        if self.sharded.contains(db) {
-            return;
-        }
-        let before = self.owner(Unit::of_family(db)).shard;
-        self.sharded = self.sharded.others().chain([db]).collect();
-        let slots = self.like_slots(0, db as u8).into_iter();
-        self.owned.extend(slots.map(|owned| RangeOwner { before, ..owned }));
-        self.owned.sort_by_key(|owned| owned.run);
-    }
-
     /// Returns the assigned shard of each base unit.
     fn owners(&self) -> Vec<ShardId> {
         let all = self.owned.iter().flat_map(|owned| owned.run.units().map(|_| owned.shard));
@@ -145,6 +134,7 @@ fn share_out(
     shards: &[ShardId],
     is_exempt: impl Fn(ShardId, usize, usize) -> bool,
 ) {
+    let are_databases = owners.len() < SLOTS.into();
     let mut quotas: BTreeMap<ShardId, usize> = shards.iter().map(|shard| (*shard, 0)).collect();
     for owner in owners.iter() {
         quotas.entry(*owner).and_modify(|held| *held += 1);
@@ -169,6 +159,11 @@ fn share_out(
             _ => surplus.push(owner),
         }
     }
-    let recipients = quotas.into_iter().flat_map(|(shard, left)| std::iter::repeat_n(shard, left));
-    surplus.into_iter().zip(recipients).for_each(|(owner, shard)| *owner = shard);
+    let recipients = quotas.into_iter().flat_map(|(shard, left)| (0..left).zip(repeat(shard)));
+    let mut recipients: Vec<_> = recipients.collect();
+    if are_databases {
+        // Applications use the lowest numbers, and the first shard has database 0 if that is whole.
+        recipients.sort_by_key(|(turn, shard)| (*turn, Reverse(*shard)));
+    }
+    surplus.into_iter().zip(recipients).for_each(|(owner, (_, shard))| *owner = shard);
 }

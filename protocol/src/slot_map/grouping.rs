@@ -33,8 +33,11 @@ impl ShardMap {
         if !self.sharded.contains(db) {
             return Err(format!("database {db} is not sharded, so its keys are together already"));
         }
+        if self.groups.total(db).is_some() {
+            return Err(format!("all keys of database {db} are migrating: try again afterward"));
+        }
         if joined.is_empty() && known.len() >= GROUPS_MAX
-            || old().count() + new.len() > PATTERNS_MAX
+            || old().count() + new.len() > PATTERNS_MAX && *first != KeyPattern::total()
         {
             return Err(format!(
                 "a database can have {GROUPS_MAX} key groups and {PATTERNS_MAX} patterns at most: \
@@ -118,10 +121,12 @@ impl ShardMap {
         }
     }
 
-    /// Starts the migration of each group to the shard that is assigned its anchor.
+    /// Starts the migration of each group to the shard that is assigned its anchor, or else its
+    /// database's family if that is becoming whole.
     pub(super) fn follow_anchors(&mut self) {
         for group in self.groups.all() {
-            let shard = self.owner(Unit::of_slot(0, group.anchor)).shard;
+            let family = self.groups.total(group.db()).map(|_| Unit::of_family(group.db()));
+            let shard = self.owner(family.unwrap_or(Unit::of_slot(0, group.anchor))).shard;
             for owned in self.owned.iter_mut().filter(|it| group.units().contains(it.run.first)) {
                 owned.shard = shard;
             }
@@ -131,18 +136,17 @@ impl ShardMap {
     /// Returns ranges that give each unit of `series` the owners that its slot has in `db`.
     pub(super) fn like_slots(&self, db: u64, series: u8) -> Vec<RangeOwner> {
         let copy = |owned: &RangeOwner| {
-            let run = owned.run.intersection(self.sharded.units_of(db))?;
+            let run = owned.run.intersection(UnitRange::of_series(db as u8))?;
             Some(RangeOwner { run: run.with_series(series), ..*owned })
         };
         self.owned.iter().filter_map(copy).collect()
     }
 
-    /// Returns `unit`, or its slot's unit if its group no longer exists.
+    /// Returns `unit`, or the one that has its keys if its series no longer exists.
     #[must_use]
     pub fn successor_of(&self, unit: Unit) -> Unit {
-        let exists =
-            !unit.is_grouped() || self.groups.all().iter().any(|it| it.series == unit.series());
-        let slot = unit.slots().next().filter(|_| !exists);
+        let exists = self.all_units().any(|range| range.contains(unit));
+        let slot = unit.as_slot().filter(|_| !exists);
         slot.map_or(unit, |slot| self.sharded.unit_of_slot(unit.db(), slot))
     }
 
@@ -156,7 +160,7 @@ impl ShardMap {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::ids::ShardId;
 
@@ -168,12 +172,9 @@ mod tests {
         (0..200).flat_map(|n| ["a:", "a:b:", "b:", "c:", "a:{t}"].map(|it| format!("{it}{n}")))
     }
 
-    fn owner(map: &ShardMap, key: &str) -> RangeOwner {
-        map.owner(map.unit_of(0, key.as_bytes()))
-    }
-
     /// Makes a change and completes its migration. Only that migration may move a key.
-    fn change(map: &mut ShardMap, change: impl FnOnce(&mut ShardMap)) {
+    pub fn change(map: &mut ShardMap, db: u64, change: impl FnOnce(&mut ShardMap)) {
+        let owner = |map: &ShardMap, key: &str| map.owner(map.unit_of(db, key.as_bytes()));
         let old = map.clone();
         change(map);
         assert_eq!(ShardMap::decode(&map.encode()).as_ref(), Ok(&*map));
@@ -181,13 +182,13 @@ mod tests {
         started.owned().iter().for_each(|owned| map.mark_migrated(owned.run, owned.shard));
         map.settle_groups();
         assert_eq!(ShardMap::decode(&map.encode()).as_ref(), Ok(&*map));
-        for key in keys() {
+        for key in keys().chain([String::new()]) {
             assert_eq!(owner(&started, &key).before, owner(&old, &key).shard, "{key}");
             assert_eq!(owner(&started, &key).shard, owner(map, &key).shard, "{key}");
         }
     }
 
-    fn split(map: &mut ShardMap, count: u32) {
+    pub fn split(map: &mut ShardMap, count: u32) {
         (1..=count).for_each(|id| drop(map.shards.insert(ShardId(id), Default::default())));
         map.rebalance();
     }
@@ -202,25 +203,25 @@ mod tests {
         let add = |words| {
             move |map: &mut ShardMap| assert!(map.add_group(0, &patterns(words), true).is_ok())
         };
-        change(&mut map, add("a:b:*"));
-        change(&mut map, |map| split(map, 4));
+        change(&mut map, 0, add("a:b:*"));
+        change(&mut map, 0, |map| split(map, 4));
         assert!(are_together(&map, "a:b:1", "a:b:2") && !are_together(&map, "a:b:1", "a:2"));
-        change(&mut map, add("b:*"));
+        change(&mut map, 0, add("b:*"));
         assert!(are_together(&map, "b:1", "b:2") && !are_together(&map, "b:1", "a:b:1"));
-        change(&mut map, add("a:* b:7"));
+        change(&mut map, 0, add("a:* b:7"));
         assert_eq!(map.groups().all().len(), 1);
         assert_eq!(map.groups().all()[0].patterns, patterns("a:* b:*"));
-        change(&mut map, |map| split(map, 16));
-        change(&mut map, |map| map.shrink_evenly(3));
+        change(&mut map, 0, |map| split(map, 16));
+        change(&mut map, 0, |map| map.shrink_evenly(3));
         assert!(are_together(&map, "a:1", "b:2") && !are_together(&map, "a:1", "a:{t}1"));
-        change(&mut map, |map| drop(map.remove_group(0, &patterns("b:*")[0]).unwrap()));
+        change(&mut map, 0, |map| drop(map.remove_group(0, &patterns("b:*")[0]).unwrap()));
         assert!(map.groups().all().is_empty() && !are_together(&map, "a:1", "a:2"));
     }
 
     #[test]
     fn a_group_is_apart_while_it_migrates() {
         let mut map = ShardMap::unsharded(1);
-        change(&mut map, |map| split(map, 4));
+        change(&mut map, 0, |map| split(map, 4));
         map.add_group(0, &patterns("a:*"), false).unwrap();
         let apart = keys().filter(|key| !are_together(&map, "a:0", key)).count();
         assert!(apart > 800, "{apart}");

@@ -4,7 +4,9 @@
 //! of each slot's unit, into a series of units of its own. A shard that learns of a group therefore
 //! changes no data, and migration then gathers the series on one shard, or spreads it again.
 //!
-//! Keys with a hash tag never belong to a group, so they stay with their tag.
+//! Keys with a hash tag never belong to a group, so they stay with their tag. The exception is the
+//! *total* group, which has all keys of a database: it gathers them before the database becomes whole,
+//! and spreads them when database 0 is sharded again.
 
 use std::fmt::{self, Write};
 
@@ -37,6 +39,15 @@ impl KeyPattern {
         Err(format!("the pattern '{pattern}' {fault}"))
     }
 
+    /// Returns the pattern of a total group, which [`KeyPattern::new`] rejects.
+    pub(super) fn total() -> KeyPattern {
+        KeyPattern(Box::new(*b"*"))
+    }
+
+    fn is_total(&self) -> bool {
+        self.stem().is_empty()
+    }
+
     /// Returns the pattern as it was given.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
@@ -54,12 +65,12 @@ impl KeyPattern {
         self.0.strip_suffix(b"*").unwrap_or(&self.0)
     }
 
-    /// Whether the pattern matches a key, which must then have no hash tag.
+    /// Whether the pattern matches a key. Only that of a total group matches one with a hash tag.
     #[must_use]
     #[inline]
     pub fn matches(&self, key: &[u8]) -> bool {
         self.name().map_or_else(|| key.starts_with(self.stem()), |name| name == key)
-            && !has_tag(key)
+            && (self.is_total() || !has_tag(key))
     }
 
     /// Whether it matches all keys that `other` does.
@@ -87,7 +98,8 @@ impl KeyPattern {
     #[must_use]
     pub fn decode(word: &str) -> Option<KeyPattern> {
         let byte = |at| u8::from_str_radix(word.get(at..at + 2)?, 16).ok();
-        KeyPattern::new(&(0..word.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?).ok()
+        let text = (0..word.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?;
+        if text == b"*" { Some(KeyPattern::total()) } else { KeyPattern::new(&text).ok() }
     }
 }
 
@@ -143,6 +155,12 @@ impl KeyGroup {
         Unit::of_series(self.series, SlotId::default()).db()
     }
 
+    /// Whether it has all keys of its database that no older group has.
+    #[must_use]
+    pub fn is_total(&self) -> bool {
+        self.patterns.first().is_some_and(KeyPattern::is_total)
+    }
+
     /// Returns the group with the patterns of `other` too.
     #[must_use]
     pub fn united(self, other: KeyGroup) -> KeyGroup {
@@ -156,7 +174,7 @@ impl KeyGroup {
     }
 }
 
-/// The key groups of all databases.
+/// The key groups of all databases, and the databases that were made whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyGroups {
     revision: u64,
@@ -164,11 +182,15 @@ pub struct KeyGroups {
     groups: Vec<KeyGroup>,
     /// The patterns' first bytes, modulo 64. Spares most other keys the comparisons.
     first_bytes: u64,
+    /// A bit for each database that was made whole, and not sharded since. A shard ignores a late
+    /// message that calls it sharded.
+    whole: u16,
 }
 
 impl KeyGroups {
     /// The state of a cluster that never had a group.
-    pub const NONE: KeyGroups = KeyGroups { revision: 0, groups: Vec::new(), first_bytes: 0 };
+    pub const NONE: KeyGroups =
+        KeyGroups { revision: 0, groups: Vec::new(), first_bytes: 0, whole: 0 };
 
     /// Returns a number that increases with each change. Changes happen only between migrations,
     /// and two shards exchange keys only at the same revision.
@@ -195,6 +217,29 @@ impl KeyGroups {
         self.of(db).next().is_some()
     }
 
+    /// Returns a database's total group.
+    #[must_use]
+    pub fn total(&self, db: u64) -> Option<&KeyGroup> {
+        self.of(db).find(|group| group.is_total())
+    }
+
+    /// Returns the series that has those keys of a sharded database which match no other pattern.
+    #[must_use]
+    pub fn main_series(&self, db: u64) -> u8 {
+        self.total(db).map_or(db as u8, |group| group.series)
+    }
+
+    /// Whether one of the databases 0 to 15 was made whole, and not sharded since.
+    #[must_use]
+    pub fn is_made_whole(&self, db: u64) -> bool {
+        self.whole >> db & 1 == 1
+    }
+
+    /// Changes that, as part of a new revision.
+    pub(super) fn set_made_whole(&mut self, db: u64, is_whole: bool) {
+        self.whole = self.whole & !(1 << db) | u16::from(is_whole) << db;
+    }
+
     /// Returns the unit of a key.
     #[must_use]
     #[inline]
@@ -202,7 +247,7 @@ impl KeyGroups {
         if !sharded.contains(db) {
             return Unit::of_family(db);
         }
-        let may_match = key.first().is_some_and(|byte| self.first_bytes >> (byte % 64) & 1 == 1);
+        let may_match = self.first_bytes >> (key.first().unwrap_or(&0) % 64) & 1 == 1;
         let group = if may_match { self.group_of(db, key) } else { None };
         Unit::of_series(group.map_or(db as u8, |group| group.series), slot_of(key))
     }
@@ -214,11 +259,14 @@ impl KeyGroups {
         self.of(db).find(|group| group.patterns.iter().any(|pattern| pattern.matches(key)))
     }
 
-    /// Whether a unit can hold keys. Most units of a group of names cannot.
+    /// Whether a unit can hold keys of its database. Most units of a group of names cannot, and a
+    /// total group leaves none to the slots.
     #[must_use]
     pub fn may_have_keys(&self, unit: Unit) -> bool {
-        let group = self.groups.iter().find(|group| group.series == unit.series());
-        group.is_none_or(|group| unit.slots().any(|slot| group.may_have_keys_in(slot)))
+        match self.groups.iter().find(|group| group.series == unit.series()) {
+            Some(group) => unit.as_slot().is_some_and(|slot| group.may_have_keys_in(slot)),
+            None => self.total(unit.db()).is_none(),
+        }
     }
 
     /// Changes the groups, and starts a new revision, which `change` is given.
@@ -230,7 +278,8 @@ impl KeyGroups {
 
     fn index(&mut self) {
         let patterns = self.groups.iter().flat_map(|group| &group.patterns);
-        self.first_bytes = patterns.fold(0, |bits, pattern| bits | 1 << (pattern.0[0] % 64));
+        let bits = |it: &KeyPattern| it.stem().first().map_or(u64::MAX, |byte| 1 << (byte % 64));
+        self.first_bytes = patterns.fold(0, |all, pattern| all | bits(pattern));
     }
 
     /// Encodes the groups as lines of a shard map.
@@ -240,6 +289,9 @@ impl KeyGroups {
         // Writing to a string does not fail.
         if self.revision > 0 {
             let _ = writeln!(text, "groups {}", self.revision);
+        }
+        if self.whole > 0 {
+            let _ = writeln!(text, "whole {}", self.whole);
         }
         for KeyGroup { series, since, anchor, is_learned, is_leaving, patterns } in &self.groups {
             let patterns = patterns.iter().map(KeyPattern::encode).collect::<Vec<_>>().join(" ");
@@ -261,6 +313,7 @@ impl KeyGroups {
     pub(super) fn read_line(&mut self, line: &str) -> Option<()> {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["groups", revision] => self.revision = revision.parse().ok()?,
+            ["whole", bits] => self.whole = bits.parse().ok()?,
             ["group", series, since, anchor, is_learned, is_leaving, ref patterns @ ..] => {
                 let group = KeyGroup {
                     series: series.parse().ok()?,

@@ -3,14 +3,16 @@
 //! Every cluster has the *base* units: each hash slot of database 0 with the database families that
 //! map to that slot, and each of the databases 1 to 15 with its family. Sharding one of those
 //! databases adds a unit for each of its slots, and leaves its base unit without its keys. A
-//! [key group](super::key_groups) likewise adds a unit for its keys in each slot.
+//! [key group](super::key_groups) likewise adds a unit for its keys in each slot. While database 0 is
+//! whole, all its keys are in the base unit of its family, which is slot 0.
 
 use std::fmt;
 
 use crate::database::{self, CLASSIC};
 use crate::slot::{SLOTS, SlotId, slot_of};
 
-/// The databases that are divided by hash slot in a sharded cluster. Always includes database 0.
+/// The databases that are divided by hash slot in a sharded cluster. It includes database 0 unless
+/// [`with_zero`](Self::with_zero) has removed it, which sets bit 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardedDatabases(u16);
 
@@ -24,20 +26,31 @@ impl ShardedDatabases {
     /// Returns the bits of the databases other than 0.
     #[must_use]
     pub const fn bits(self) -> u16 {
-        self.0
+        self.0 & !1
+    }
+
+    /// Returns the set with or without database 0.
+    #[must_use]
+    pub const fn with_zero(self, is_sharded: bool) -> ShardedDatabases {
+        ShardedDatabases(self.bits() | !is_sharded as u16)
     }
 
     /// Whether `db` is sharded.
     #[must_use]
     #[inline]
     pub const fn contains(self, db: u64) -> bool {
-        db < CLASSIC && (self.0 | 1) >> db & 1 == 1
+        db < CLASSIC && (self.0 ^ 1) >> db & 1 == 1
     }
 
-    /// Returns the databases in either set.
+    /// Returns the set with the databases 1 to 15 of `other` too.
     #[must_use]
     pub const fn union(self, other: ShardedDatabases) -> ShardedDatabases {
-        ShardedDatabases(self.0 | other.0)
+        ShardedDatabases(self.0 | other.bits())
+    }
+
+    /// Iterates over the databases.
+    pub fn all(self) -> impl Iterator<Item = u64> {
+        (0..CLASSIC).filter(move |db| self.contains(*db))
     }
 
     /// Iterates over the databases other than 0.
@@ -59,11 +72,26 @@ impl ShardedDatabases {
         UnitRange { first, last: Unit { number, ..first } }
     }
 
-    /// Whether `unit` holds keys of [its database](Unit::db), as all do but the base unit of a
-    /// sharded one.
+    /// Whether `unit` can hold keys, as all can but the base unit of a sharded database from 1 to 15.
     #[must_use]
     pub const fn has_keys(self, unit: Unit) -> bool {
         unit.is_slot() || !self.contains(unit.db())
+    }
+
+    /// Whether `unit` holds all keys of [its database](Unit::db).
+    #[must_use]
+    pub fn is_whole(self, unit: Unit) -> bool {
+        !self.contains(unit.db()) && unit == Unit::of_family(unit.db())
+    }
+
+    /// Iterates over the slots in which `unit` holds keys of [its database](Unit::db).
+    pub fn slots_of(self, unit: Unit) -> impl ExactSizeIterator<Item = SlotId> {
+        let slots = match self.contains(unit.db()) && unit.is_slot() {
+            true => unit.number..unit.number + 1,
+            false if self.is_whole(unit) => 0..SLOTS,
+            false => 0..0,
+        };
+        slots.map(|slot| SlotId::new(slot).unwrap_or_default())
     }
 
     /// Iterates over ranges that cover all units but those of key groups, in order.
@@ -181,10 +209,10 @@ impl Unit {
         if self.is_slot() { self.series as u64 % CLASSIC } else { (self.number - SLOTS + 1) as u64 }
     }
 
-    /// Returns the unit's slots: one, or all those of a whole database.
-    pub fn slots(self) -> impl Iterator<Item = SlotId> {
-        let slots = if self.is_slot() { self.number..self.number + 1 } else { 0..SLOTS };
-        slots.filter_map(SlotId::new)
+    /// Returns the unit's hash slot, if it is one.
+    #[must_use]
+    pub fn as_slot(self) -> Option<SlotId> {
+        SlotId::new(self.number)
     }
 }
 
@@ -215,6 +243,9 @@ pub struct UnitRange {
 impl UnitRange {
     /// All base units.
     pub const ALL: UnitRange = UnitRange { first: Unit { series: 0, number: 0 }, last: Unit::LAST };
+
+    /// The base units that are hash slots.
+    pub const SLOTS: UnitRange = UnitRange::of_series(0);
 
     /// Returns the base units `first..=last`, or `None` if the range is empty or out of bounds.
     #[must_use]

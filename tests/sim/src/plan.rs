@@ -25,6 +25,8 @@ pub struct RunPlan {
     pub merges: bool,
     /// Whether the operator also adds and removes key groups.
     pub regroups: bool,
+    /// Whether the operator also makes the database whole, and shards it again.
+    pub unshards: bool,
     /// The clients' database. The operator divides it by slot once the data is sharded.
     pub db: u64,
     /// The storage type of the logs.
@@ -126,6 +128,7 @@ impl RunPlan {
             shards: 1,
             merges: false,
             regroups: false,
+            unshards: false,
             db: 0,
             kind: *rng.pick(&[LogKind::File, LogKind::File, LogKind::File, LogKind::Memory]),
             chaos: Duration::from_secs(2 + rng.below(7)),
@@ -185,6 +188,11 @@ impl RunPlan {
     /// Adds changes of the key groups to a sharded plan.
     pub fn regrouping(self) -> RunPlan {
         RunPlan { regroups: true, ..self }
+    }
+
+    /// Adds making the database whole, and sharding it again.
+    pub fn unsharding(self) -> RunPlan {
+        RunPlan { unshards: true, ..self.regrouping() }
     }
 
     /// Like [`Self::merging`], on nodes whose memory is full.

@@ -37,6 +37,8 @@ pub async fn operate(world: Arc<World>, until: u64) {
                 match done.split(' ').next() {
                     Some("keeping") => world.count("key groups added"),
                     Some("spreading") => world.count("key groups removed"),
+                    Some("making") => world.count("databases gathered"),
+                    Some("sharding") => world.count("databases sharded"),
                     _ => {}
                 }
                 world.record_action(done);
@@ -58,6 +60,9 @@ fn next_order(world: &World) -> Option<AdminCommand> {
         return Some(AdminCommand::ShardDatabase(world.plan().db));
     }
     let db = world.plan().db;
+    if world.plan().unshards && map.gathered_database().is_none() && world.draw(2) == 0 {
+        return Some(AdminCommand::UnshardDatabase(db));
+    }
     if world.plan().regroups && (!map.groups().has_any(db) || world.draw(3) > 0) {
         return regroup(world, &map, db);
     }
@@ -72,7 +77,9 @@ fn next_order(world: &World) -> Option<AdminCommand> {
 
 /// Adds a key group, which may overlap others, or removes one.
 fn regroup(world: &World, map: &ShardMap, db: u64) -> Option<AdminCommand> {
-    if let Some(group) = world.pick(map.groups().of(db)).filter(|_| world.draw(2) == 0) {
+    if let Some(group) =
+        world.pick(map.groups().of(db).filter(|it| !it.is_total())).filter(|_| world.draw(2) == 0)
+    {
         return Some(AdminCommand::RemoveGroup(db, group.patterns[0].clone()));
     }
     let patterns =
@@ -105,7 +112,10 @@ pub fn are_placed(world: &World) -> bool {
 
 /// Whether all replica moves and key migrations are complete.
 pub fn are_settled(world: &World) -> bool {
-    let has_divided =
-        |map: ShardMap| !map.is_migrating() && map.shards_of(0).iter().eq(map.shards.keys());
+    let has_divided = |map: ShardMap| {
+        !map.is_migrating()
+            && map.gathered_database().is_none()
+            && map.slot_counts().keys().eq(map.shards.keys())
+    };
     map(world).is_none_or(has_divided) && are_placed(world)
 }

@@ -152,6 +152,16 @@ fn acknowledged_writes_survive_changes_of_key_groups() {
     assert_covered(&counts, &["key groups under faults"]);
 }
 
+// Promise: operations/scaling.md#make-a-database-whole
+#[test]
+#[ignore = "slow"]
+fn acknowledged_writes_survive_making_their_database_whole() {
+    let counts = run_all(seeds, 4, |seed| {
+        RunPlan { shards: 2, db: seed % 2, ..RunPlan::draw(seed).sharded() }.unsharding()
+    });
+    assert_covered(&counts, &["databases gathered", "databases sharded"]);
+}
+
 // Promise: reference/sharding.md#memory
 #[test]
 #[ignore = "slow"]
@@ -216,6 +226,13 @@ fn cross_shard_recovery_and_retries_are_covered_and_deterministic() {
 fn cross_shard_transactions_survive_splits_and_merges() {
     let counts = run_all(seeds, 2, |seed| RunPlan::draw(seed).merging().transacting());
     assert_covered(&counts, &["cross_shard_transactions", "merges under faults"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cross_shard_transactions_survive_making_their_database_whole() {
+    let counts = run_all(seeds, 1, |seed| RunPlan::draw(seed).merging().unsharding().transacting());
+    assert_covered(&counts, &["cross_shard_transactions", "databases gathered"]);
 }
 
 #[test]

@@ -53,6 +53,7 @@ fn added_nodes_add_memory_and_a_small_cluster_returns_to_one_shard() {
     cluster.up_all(3..6);
     cluster.await_ready();
     await_databases(address, &[1]);
+    assert_has(&tool(address, "status"), "Sharded databases: 1.");
     tool(address, "rebalance");
     let mut keys = before;
     // Nodes that joined one by one may fill unevenly, until the shards have split again.
@@ -73,6 +74,11 @@ fn added_nodes_add_memory_and_a_small_cluster_returns_to_one_shard() {
         [ask(address, "LPOP jobs"), ask(address, "CAIRN.IN 2 GET session")],
         ["first", "ada"]
     );
+    await_databases(address, &[]);
+    tool(address, "rebalance");
+    for command in ["CAIRN.IN 1 CAIRN.DB SNAPSHOT s", "CAIRN.IN 1 CAIRN.DB DROP s", "SWAPDB 1 3"] {
+        call_ok(address, &Vec::from_iter(command.split(' ')));
+    }
 }
 
 // Promise: operations/scaling.md#what-stays-whole
@@ -80,25 +86,30 @@ fn added_nodes_add_memory_and_a_small_cluster_returns_to_one_shard() {
 #[ignore = "slow"]
 fn nothing_is_sharded_that_would_lose_a_feature() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
+    let mut cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
     let address = cluster.node(0).address();
+    ask(address, "SWAPDB 3 4");
     call_ok(address, &["CAIRN.DB", "SNAPSHOT", "kept"]);
-    call_ok(address, &["CAIRN.IN", "1", "CAIRN.DB", "SET", "MAXMEMORY", "1gb"]);
+    call_ok(address, &["CAIRN.IN", "1", "CAIRN.DB", "SET", "KEEP", "3"]);
+    await_known_to_all(&cluster, "SWAPDB");
     fill(address, 0, "key", 40);
     let keys = fill(address, 1, "key", 2000);
-    await_advice(address, "database 0 has snapshots, branches or rules");
-    ask(address, "SWAPDB 3 4");
-    ask(address, "CAIRN.DB INFO");
-    await_known_to_all(&cluster, "SWAPDB");
-    call_ok(address, &["CAIRN.DB", "DROP", "kept"]);
-    await_advice(address, "would then fail in database 0 (CAIRN.DB SNAPSHOT, SWAPDB)");
+    await_advice(address, "commands that would then fail (SWAPDB)");
+    // The coordinator stores the commands within a second.
+    std::thread::sleep(Duration::from_secs(3));
+    (0..3).for_each(|at| cluster.kill9(at));
+    cluster.up_all(0..3);
+    cluster.await_ready();
+    await_advice(address, "commands that would then fail (SWAPDB)");
     assert!(data_shards(address).is_empty());
 
     tool(address, "shards auto --yes");
     tool(address, "rebalance");
     await_advice(address, "cannot use the others: database 1 has snapshots, branches or rules");
-    assert_eq!(layout(address)["sharded_databases"], json!([]));
+    assert_has(&tool(address, "status"), "Sharded databases: none.");
+    assert_eq!(data_shards(address).len(), 9, "more would gain nothing");
     assert_eq!(ask(address, "CAIRN.IN 1 DBSIZE"), keys.to_string());
+    assert_eq!(ask(address, "CAIRN.DB ROLLBACK kept"), "OK");
 }
 
 // Promise: operations/scaling.md#what-stays-whole
@@ -166,6 +177,26 @@ fn a_database_that_grows_too_large_is_sharded_later() {
     let keys = fill(address, 5, "key", 450);
     await_databases(address, &[5]);
     assert_eq!(ask(address, "CAIRN.IN 5 DBSIZE"), keys.to_string());
+}
+
+// Promise: operations/scaling.md#what-stays-whole
+#[test]
+#[ignore = "slow"]
+fn database_0_stays_whole_until_it_is_too_large() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
+    let address = cluster.node(0).address();
+    let small = fill(address, 0, "small", 20);
+    fill(address, 1, "key", 400);
+    await_sharded(address, 9, TIMEOUT);
+    assert_has(&tool(address, "status"), "Sharded databases: 1.");
+    call_ok(address, &["CAIRN.IN", "1", "FLUSHDB"]);
+    let large = fill(address, 0, "large", 420);
+    let is_sharded = || layout(address)["whole_databases"][0] != 0;
+    assert!(eventually(TIMEOUT, is_sharded), "{:#}", layout(address));
+    tool(address, "rebalance");
+    assert_eq!(ask(address, "DBSIZE"), (small + large).to_string());
+    assert_has(&ask(address, "CAIRN.CLUSTER UNSHARD-DB 0"), "`auto` would shard it again");
 }
 
 #[test]

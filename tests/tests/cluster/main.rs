@@ -12,6 +12,7 @@ mod cluster_wide_operations;
 mod control;
 mod copies;
 mod cross_shard;
+mod database_policies;
 mod dev;
 mod faults;
 mod follower_reads;

@@ -1,4 +1,4 @@
-//! Databases 1 to 15, divided by hash slot.
+//! Databases 0 to 15, divided by hash slot and made whole again.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::layout_changes::{ask, assert_has, data_shards, host_of, one_shard_per
 const TIMEOUT: Duration = Duration::from_secs(120);
 const DOCUMENTS: usize = 60;
 
-fn select(address: SocketAddr, db: u64) -> Conn {
+pub(crate) fn select(address: SocketAddr, db: u64) -> Conn {
     let mut conn = open(address, TIMEOUT).expect("it listens");
     assert_eq!(conn.say(&format!("SELECT {db}")).text(), "OK");
     conn
@@ -67,7 +67,7 @@ fn a_database_is_sharded_with_the_data_unless_it_has_snapshots_or_rules() {
     assert_eq!(ask(address, "SET doc1 other"), "OK");
     assert_has(&ask(address, "CAIRN.CLUSTER SHARD-DB 1"), "--databases 1");
     assert_has(&ask(address, "CAIRN.CLUSTER SHARD-DB 16"), "only databases 0 to 15");
-    for (add, remove) in [("SNAPSHOT s", "DROP s"), ("SET MAXMEMORY 1mb", "SET RESET")] {
+    for (add, remove) in [("SNAPSHOT s", "DROP s"), ("SET KEEP 1", "SET RESET")] {
         assert!(!conn.say(&format!("CAIRN.DB {add}")).is_error());
         assert_has(&ask(address, "CAIRN.CLUSTER SHARDS 2 DATABASES 1"), "branches or rules");
         assert!(!conn.say(&format!("CAIRN.DB {remove}")).is_error());
@@ -102,6 +102,80 @@ fn a_database_is_sharded_with_the_data_unless_it_has_snapshots_or_rules() {
     assert_eq!(ask(address, "CAIRN.SNAPSHOT ROLLBACK all"), "OK");
     let node = node.kill9().start();
     check_documents(&mut select(node.address(), 1));
+}
+
+// Promise: operations/scaling.md#make-a-database-whole
+#[test]
+fn a_database_that_is_whole_again_has_all_features_and_can_be_sharded_again() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut node = NodeOptions::new(scratch.path()).start();
+    tool(node.address(), "shards 3 --databases 1");
+    for db in [0, 1] {
+        let address = node.address();
+        let conn = &mut select(address, db);
+        write_documents(conn);
+        assert_eq!(conn.say("CAIRN.DB SET MAXMEMORY 9mb").text(), "OK");
+        tool(address, &format!("add-group doc1* --db {db}"));
+        assert_has(&tool(address, &format!("unshard-db {db}")), &format!("database {db} is whole"));
+        assert_has(&ask(address, &format!("CAIRN.CLUSTER UNSHARD-DB {db}")), "whole already");
+        assert_eq!(layout(address)["key_groups"], serde_json::json!([]));
+        assert!(conn.say("CAIRN.DB SNAPSHOT s").int().is_some());
+        for (command, wanted) in [
+            ("EVAL return(redis.call('FT.SEARCH','i','*','LIMIT',0,0)[1]) 0", "60"),
+            ("FLUSHDB", "OK"),
+            (&format!("CAIRN.CLUSTER SHARD-DB {db}"), "snapshots, branches or rules"),
+        ] {
+            assert_has(&conn.say(command).text(), wanted);
+        }
+        // The merge moves the database with its snapshot.
+        for count in [2, 3] {
+            tool(address, &format!("shards {count}"));
+        }
+        node = node.kill9().start();
+        let (address, conn) = (node.address(), &mut select(node.address(), db));
+        assert_eq!(conn.say("CAIRN.DB ROLLBACK s").text(), "OK");
+        check_documents(conn);
+        assert!(!conn.say("CAIRN.DB DROP s").is_error());
+        tool(address, &format!("shard-db {db} --yes"));
+        await_keys_in_every_shard(address);
+        check_documents(conn);
+        let info = conn.say("CAIRN.DB INFO");
+        let fields = ["keys", "maxmemory"].map(|name| info.field(name).and_then(Reply::int));
+        assert_eq!(fields, [Some(DOCUMENTS as i64), Some(9 << 20)]);
+        assert_eq!(conn.say("FLUSHALL").text(), "OK");
+    }
+}
+
+// Promise: operations/scaling.md#make-a-database-whole
+#[test]
+#[ignore = "slow"]
+fn a_database_stays_available_while_it_becomes_whole_and_is_sharded() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
+    let address = cluster.node(0).address();
+    tool(address, "shard-db 1");
+    for db in [0, 1] {
+        let conn = &mut select(cluster.node(1).address(), db);
+        write_documents(conn);
+        let mut waiting = select(address, db);
+        let waiting = std::thread::spawn(move || waiting.say("BLPOP a b {c}d 0").items()[1].text());
+        let mut count = 0;
+        for change in ["unshard-db", "shard-db", "unshard-db"] {
+            let changing = std::thread::spawn(move || tool(address, &format!("{change} {db}")));
+            while !changing.is_finished() {
+                count += 1;
+                let transaction = ["MULTI", "HINCRBY doc1 n 1", "HINCRBY doc2 n 1", "EXEC"];
+                let replies = conn.call_all(&transaction.map(|it| Vec::from_iter(it.split(' '))));
+                let sums = replies.expect("answered").pop().expect("EXEC");
+                assert_eq!(Vec::from_iter(sums.items().iter().map(Reply::int)), [Some(count); 2]);
+                assert_eq!(conn.say("CAIRN.DB SET MAXMEMORY 9mb").text(), "OK");
+                check_documents(conn);
+            }
+            changing.join().expect("changed");
+        }
+        assert_eq!(conn.say("RPUSH {c}d job").text(), "1");
+        assert_eq!(waiting.join().expect("served"), "job");
+    }
 }
 
 // Promise: operations/scaling.md#shard-another-database

@@ -126,6 +126,23 @@ fn changes_are_logged_with_their_user_and_without_secrets() {
 
 // Promise: operations/console.md#events
 #[test]
+fn a_change_and_its_event_are_one_log_entry() {
+    let (_scratch, node) = start(&["ACL SETUSER ada on"]);
+    for (command, wanted) in [
+        ("ACL SETUSER bob on", "user default bob"),
+        ("ACL DELUSER ada", "user default ada ACL DELUSER"),
+        ("CAIRN.CLUSTER SHARDS 1", "cluster default  CAIRN.CLUSTER SHARDS 1"),
+    ] {
+        let index = || node.info("raft_applied_index").parse::<u64>().expect("an index");
+        let (before, mut conn) = (index(), node.connect());
+        assert!(!conn.say(command).is_error());
+        assert_eq!(events(&node).iter().filter(|it| it.starts_with(wanted)).count(), 1, "{wanted}");
+        assert_eq!(index() - before, 1, "{command}");
+    }
+}
+
+// Promise: operations/console.md#events
+#[test]
 #[ignore = "slow"]
 fn any_node_shows_forwarded_errors_elections_members_and_resharding() {
     let scratch = Scratch::new(Medium::Memory);

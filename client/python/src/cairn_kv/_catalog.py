@@ -18,7 +18,6 @@ from typing import Any, NotRequired, TypedDict, TypeVar
 
 import redis
 
-from . import _compat
 from ._databases import Databases
 from ._names import quote
 from ._steps import Script, run
@@ -181,10 +180,5 @@ class Store:
 
     def _text_in_origin(self) -> str:
         """Return the catalog's text in the database that this one is a branch of, if any."""
-        try:
-            origin = self.client.describe()["merges_into"]
-        except redis.ResponseError as error:
-            if _compat.spans_shards(error):
-                return ""
-            raise
+        origin = self.client.describe()["merges_into"]
         return "" if origin < 0 else text_of(self.call("CAIRN.IN", origin, "GET", self.key) or "")

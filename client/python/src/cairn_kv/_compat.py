@@ -31,11 +31,6 @@ def is_missing_index(error: Exception) -> bool:
     return text.startswith("SEARCH_INDEX_NOT_FOUND ") or "no such index" in text.lower()
 
 
-def spans_shards(error: Exception) -> bool:
-    """Whether a CAIRN.DB command was refused because its database is sharded."""
-    return "spans all shards" in str(error)
-
-
 def is_draft_still_writable(error: Exception) -> bool:
     """Whether sealing failed because a process has the draft open or mapped for writing."""
     return "for writing" in str(error)

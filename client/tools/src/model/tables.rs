@@ -35,11 +35,8 @@ pub async fn delete_retired(model: &Model<'_>) -> Outcome {
         return Ok(());
     }
     // If this database is a branch, its origin may still have the version.
-    let origin = match model.client.call::<Value>(Cmd::new("CAIRN.DB").arg("INFO")).await {
-        Err(error) if error.to_string().contains("spans all shards") => None,
-        info => reply_to_json(&info?)["merges_into"].as_u64(),
-    };
-    let theirs = match origin {
+    let info = model.client.call::<Value>(Cmd::new("CAIRN.DB").arg("INFO")).await?;
+    let theirs = match reply_to_json(&info)["merges_into"].as_u64() {
         Some(origin) => model.client.database(origin).get(&model.key).await?.unwrap_or_default(),
         None => Vec::new(),
     };

@@ -90,7 +90,7 @@
 {{- fail (printf "persistence cannot change: keep %s, or restore a backup into a new release" (get $installed "cairn/persistence")) }}
 {{- end }}
 {{- if and (not $isSharded) (ne (get $installed "cairn/shards" | default "1") "1") }}
-{{- fail "sharding cannot be undone: set shards to auto, or to 2 or more" }}
+{{- fail "a sharded release cannot be set back to 1 shard: set shards to auto, which returns to one when no more nodes than replicas are left" }}
 {{- end }}
 {{- if and $.Values.restore.from (ne (int .) (int $.Values.replicas)) }}
 {{- fail "replicas cannot change during a restore: once the release is ready, clear restore.from" }}

@@ -11,6 +11,7 @@ Examples:
   cairn cluster shards 16                   reshard online to 16 shards
   cairn cluster shards auto                 let the number of shards follow the data
   cairn cluster shard-db 1                  divide database 1 among the shards too
+  cairn cluster unshard-db 1                make it whole again
   cairn cluster add-group 'rq:*'            keep the keys with this prefix on one shard
   cairn cluster drain 10.0.0.4:6379         drain a node before removing it
 
@@ -46,14 +47,20 @@ pub(crate) enum ClusterAction {
         #[arg(long)]
         yes: bool,
     },
-    /// Divide a database among all shards by hash slot, like database 0
+    /// Divide a database among all shards by hash slot
     ShardDb {
-        /// The database's number, from 1 to 15
-        #[arg(value_parser = database)]
+        /// The database's number, from 0 to 15
+        #[arg(value_parser = any_database)]
         db: String,
         /// Do not ask, and proceed even if clients use commands that sharding rejects
         #[arg(long)]
         yes: bool,
+    },
+    /// Move a sharded database to one shard, where it becomes whole again
+    UnshardDb {
+        /// The database's number, from 0 to 15
+        #[arg(value_parser = any_database)]
+        db: String,
     },
     /// Keep keys on one shard, so that commands which combine them stay fast
     AddGroup {

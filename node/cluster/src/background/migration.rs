@@ -6,7 +6,7 @@
 //! new leader finds released but unfinished units in the shard's state and resumes;
 //! [`cairn_engine::UnitsChange`] has the safety argument.
 //!
-//! The indexes of a sharded database span shards. A shard receives their definitions once, with the
+//! The indexes and the policy of a sharded database span shards. A shard receives them once, with the
 //! first slot that the map assigns to it, and accepts no other slot of that database before. Client
 //! commands then keep them current ([`cairn_engine::Redefinition`]).
 //!
@@ -21,13 +21,14 @@ use std::time::Duration;
 
 use cairn_engine::system_records::{SystemRecord, scan_skipping_large_slots};
 use cairn_engine::{
-    Definitions, FunctionRecords, IndexSurvey, MigrationSink, UnitState, Units, UnitsChange,
-    append_accesses, databases_in, encode_changes, encode_dedup_records, encode_put,
-    encode_units_under,
+    DatabaseChange, Definitions, FunctionRecords, IndexSurvey, MigrationSink, Policy, UnitState,
+    Units, UnitsChange, append_accesses, databases_in, encode_changes, encode_dedup_records,
+    encode_put, encode_units_under,
 };
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::{Metrics, ThreadMetrics as Stats};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::compat::Rule;
 use cairn_protocol::ids::{NodeId, ShardId, Term};
 use cairn_protocol::op::{encode_op, op_chunks, operations};
 use cairn_protocol::resp::Argv;
@@ -242,7 +243,8 @@ impl Migrator {
         if table.map.groups().revision() > self.groups.revision() {
             self.groups.clone_from(table.map.groups());
             let own = ShardRoute::Local(Arc::clone(&self.shard));
-            self.change_ownership(&own, UnitsChange::AdoptGroups, UnitRange::ALL, 0).await?;
+            let change = UnitsChange::ShardDatabases(ShardedDatabases::default());
+            self.change_ownership(&own, change, UnitRange::ALL, 0).await?;
             return Ok(true);
         }
         if !self.recover_lost_units().await? {
@@ -312,16 +314,12 @@ impl Migrator {
     /// Tells a target which databases are sharded, and which key groups they have.
     async fn announce_databases(&mut self, map: &ShardMap, to: ShardId) -> Result<(), String> {
         let sharded = map.sharded().union(self.replica().read().units().sharded());
-        let (told, revision) =
-            (self.announced.get(&to).copied().unwrap_or_default(), self.groups.revision());
-        let changes = [
-            (told.0 != sharded).then_some(UnitsChange::ShardDatabases(sharded)),
-            (told.1 != revision).then_some(UnitsChange::AdoptGroups),
-        ];
-        for change in changes.into_iter().flatten() {
+        let layout = (sharded, self.groups.revision());
+        if self.announced.get(&to).copied().unwrap_or_default() != layout {
+            let change = UnitsChange::ShardDatabases(sharded);
             self.change_ownership(&self.route(to)?, change, UnitRange::ALL, 0).await?;
         }
-        self.announced.insert(to, (sharded, revision));
+        self.announced.insert(to, layout);
         Ok(())
     }
 
@@ -571,7 +569,8 @@ impl Migrator {
                 true => units.measure(&view, unit, slot).0,
                 false => view.slot_load(Db(run.first.db()), slot).map_or(0, |(count, _)| count),
             };
-            units.slots_with_keys(run).filter(|(unit, _)| unit.is_slot()).map(count).sum()
+            let slots = units.slots_with_keys(run);
+            slots.filter(|(unit, _)| !units.sharded().is_whole(*unit)).map(count).sum()
         };
         self.change_ownership(&own, UnitsChange::Clear, run, deadlines).await.map(drop)
     }
@@ -754,12 +753,15 @@ impl Migrator {
         let (to, table) = (route.shard(), self.shards.table());
         let is_assigned =
             |it: &&RangeOwner| it.shard == to && it.run.first.series() == run.first.series();
-        if run.first.is_slot() && !table.map.sharded().contains(run.first.db()) {
+        let (db, series) = (run.first.db(), run.first.series());
+        let is_sharded = table.map.sharded().contains(db) && run.first.is_slot();
+        if series > 0 && !is_sharded {
             return Err("this node's shard map is out of date".to_owned());
         }
+        let is_main = is_sharded && series == table.map.groups().main_series(db);
         let first = table.map.owned().iter().find(is_assigned);
-        let is_grouped = run.first.is_grouped();
-        let first = first.filter(|first| first.before != to && run.first.is_slot() || is_grouped);
+        let is_grouped = run.first.is_grouped() && !is_main;
+        let first = first.filter(|first| first.before != to && is_main || is_grouped);
         let Some(first) = first else { return Ok(RunOrder::Later) };
         let request = IndexSurvey::request_args(b"");
         let words: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
@@ -787,25 +789,35 @@ impl Migrator {
         Ok(response.await.map_err(|_| format!("shard {} does not answer", route.shard()))?.reply)
     }
 
-    fn definitions(&self, run: UnitRange) -> Definitions {
-        Definitions::of(&self.replica().read().store().view(), Db(run.first.db()))
+    fn definitions(&self, run: UnitRange) -> (Definitions, Option<Policy>) {
+        let (engine, db) = (self.replica().read(), Db(run.first.db()));
+        let view = engine.store().view();
+        let policy =
+            Policy::own(&view, db).ok().filter(|_| engine.store().supports(Rule::DatabasePolicies));
+        (Definitions::of(&view, db), policy)
     }
 
-    /// Sends the index definitions of the run's database to a shard without slots of it, replacing
+    /// Sends the indexes and the policy of the run's database to a shard without slots of it, replacing
     /// any leftovers. Returns them.
     async fn send_definitions(
         &self,
         route: &ShardRoute,
         attempt: u64,
         run: UnitRange,
-    ) -> Result<Definitions, String> {
+    ) -> Result<(Definitions, Option<Policy>), String> {
         let listed = self.read(route, run.first.db(), CommandId::FtList, &[b"FT._LIST"]).await?;
         let leftovers =
             bulks_in(&listed).ok_or_else(|| first_error(&listed).unwrap_or_default())?;
         let definitions = self.definitions(run);
-        let sent = definitions.clone();
+        let ((indexes, policy), db) = (definitions.clone(), Db(run.first.db()));
         self.stream_operations(route, attempt, run, false, move |bodies| {
-            sent.encode(Db(run.first.db()), &leftovers, bodies)
+            indexes.encode(db, &leftovers, bodies)?;
+            policy.map_or(Ok(()), |policy| {
+                bodies.push(&mut |out| {
+                    DatabaseChange::SetPolicy(policy).encode(out, db);
+                    Ok(())
+                })
+            })
         })
         .await?;
         Ok(definitions)

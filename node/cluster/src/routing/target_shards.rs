@@ -69,6 +69,17 @@ pub fn of(
         {
             Ok(Target::Database(Merge::Cursor))
         }
+        Shards::One if spec.parent == Some(CommandId::Db) && map.sharded().contains(db) => {
+            match spec.id {
+                CommandId::DbSet => Ok(Target::Database(Merge::Definitions)),
+                CommandId::DbInfo => Ok(Target::Database(Merge::Catalogue)),
+                _ => cross_shard_error(map.sharded(), map.groups(), spec, db, argv)
+                    .map_or(Ok(Target::Unit(first)), Err),
+            }
+        }
+        Shards::One if spec.id == CommandId::SwapDb && map.is_undivided() => {
+            Ok(Target::Unit(first))
+        }
         Shards::One => {
             if let Some(refusal) = cross_shard_error(map.sharded(), map.groups(), spec, db, argv) {
                 return Err(refusal);
@@ -193,6 +204,7 @@ mod tests {
             (5, "MGET a b", Ok(Target::Keys(Merge::ByKey))),
             (5, "FLUSHDB", Ok(Target::Database(Merge::Ok))),
             (5, "CAIRN.DB SNAPSHOT s", refused.clone()),
+            (5, "CAIRN.DB SET MAXMEMORY 1mb", Ok(Target::Database(Merge::Definitions))),
             (3, "MOVE a 3", whole.clone()),
             (3, "MOVE a 4", refused.clone()),
             (3, "COPY a b DB 4", refused.clone()),

@@ -76,7 +76,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "DB,...",
         default: "",
-        help: "The databases from 1 to 15 to divide by hash slot, like database 0, when the data is \
+        help: "The databases from 1 to 15 to divide by hash slot when the data is \
                first sharded. Set it on all nodes. Later, use CAIRN.CLUSTER SHARD-DB",
         change: Mutability::AtStart,
         several: false,

@@ -15,14 +15,15 @@ impl Engine {
     /// part of their slot, if the shard has that.
     pub fn bytes_in_units(&self, run: UnitRange) -> u64 {
         let (view, db) = (self.store.view(), Db(run.first.db()));
-        let key_bytes: u64 = match view.is_empty(db) {
+        let key_bytes: u64 = match view.is_empty(db) || !self.units.sharded().contains(db.0) {
             true => 0,
-            false if run.first.is_grouped() => {
+            false => {
+                let is_main = run.first.series() == self.units.groups().main_series(db.0);
                 let slots = self.units.slots_with_keys(run);
-                let alone = slots.filter(|(unit, slot)| !self.units.shares_slot(*unit, *slot));
-                alone.map(|(_, slot)| view.slot_bytes(db, slot)).sum()
+                let own =
+                    slots.filter(|(unit, slot)| is_main || !self.units.shares_slot(*unit, *slot));
+                own.map(|(_, slot)| view.slot_bytes(db, slot)).sum()
             }
-            false => run.slots().map(|slot| view.slot_bytes(db, slot)).sum(),
         };
         let share = key_bytes as f64 / view.content_bytes(db).max(1) as f64;
         let index_bytes = (share * view.content_bytes(db.derived()) as f64) as u64;

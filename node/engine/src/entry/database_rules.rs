@@ -14,6 +14,7 @@ use crate::keyspace::database_rules::{
     should_log_access, uses_selected_db, with_family,
 };
 use crate::keyspace::eviction_policy::EvictionPolicy;
+use crate::keyspace::policies::remote_bytes;
 use crate::keyspace::tenants::{may_evict, quota_usage_bytes};
 
 /// A family over its limit evicts an extra `limit / HEADROOM_DIVISOR` bytes, at most
@@ -101,7 +102,8 @@ impl Engine {
         if !may_evict(view.history(db)?.measured_bytes, limit_bytes) {
             return Ok(None);
         }
-        let excess = quota_usage_bytes(&view, db)?.saturating_sub(limit_bytes);
+        let used_bytes = quota_usage_bytes(&view, db)?.saturating_add(remote_bytes(&view, db));
+        let excess = used_bytes.saturating_sub(limit_bytes);
         Ok((excess > 0)
             .then(|| (excess + (limit_bytes / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX), policy)))
     }

@@ -380,7 +380,17 @@ impl Engine {
             Handler::Transaction => return self.exec(op, at, w, parts),
             Handler::Records => {
                 let changed = match op.command {
-                    CommandId::InternalShardMap => self.change_shard_map(argv, w),
+                    CommandId::InternalShardMap => {
+                        self.change_shard_map(argv, w).and_then(|is_accepted| {
+                            if let Some(signature) = event::signer(op).filter(|_| is_accepted)
+                                && let Some(event) = self.event_of(op, signature)?
+                            {
+                                let at = OpEnv { now_ms: self.now_ms(at), ..*at };
+                                self.context(op.command, Db::STAGE, at).record_event(*event)?;
+                            }
+                            Ok(Effects::default())
+                        })
+                    }
                     CommandId::InternalRecall => Ok(self.recall(op, w)),
                     CommandId::InternalStep => self.begin_step(op, w),
                     CommandId::InternalReceipts => self.change_dedup_records(argv, w),
@@ -465,7 +475,9 @@ impl Engine {
         #[cfg(debug_assertions)]
         crate::base::failpoint::check(argv, cx.store.is_speculating());
         cx.update_derived().map_err(fatal)?;
-        if let Some(event) = event.filter(|_| outcome.is_ok()) {
+        // A compare-and-set that changes nothing succeeds too.
+        let has_effect = |_: &_| outcome.is_ok() && (db != Db::STAGE || cx.effects.changed > 0);
+        if let Some(event) = event.filter(has_effect) {
             cx.record_event(*event).map_err(fatal)?;
         }
         let effects = cx.effects;

@@ -1,7 +1,7 @@
 //! Records a signed operation in the event log, in the same step that applies it.
 
 use cairn_protocol::compat::Rule;
-use cairn_protocol::event::{Event, SCRATCH_BRANCH};
+use cairn_protocol::event::{Event, SCRATCH_BRANCH, carries_event};
 use cairn_protocol::op::OpRef;
 use cairn_store::{Db, Role, StoreError};
 
@@ -9,7 +9,7 @@ use crate::entry::engine::Engine;
 use crate::keyspace::event_log::describe;
 
 impl Engine {
-    /// Returns the event to record if the operation succeeds.
+    /// Returns the event to record if the operation succeeds, given its signature.
     #[cold]
     pub(crate) fn event_of(
         &self,
@@ -18,6 +18,9 @@ impl Engine {
     ) -> Result<Option<Box<Event>>, StoreError> {
         if !self.store.supports(Rule::EventLog) {
             return Ok(None);
+        }
+        if carries_event(op) {
+            return Ok(Event::decode_all(user).and_then(|mut all| all.pop()).map(Box::new));
         }
         let transaction = self.current_part.id.map(|id| (id.sender ^ id.time_us) | 1 << 63);
         let group = op.fence().map(|fence| fence.id()).or(transaction).unwrap_or(0);

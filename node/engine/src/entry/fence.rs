@@ -18,7 +18,7 @@ use crate::keyspace::system_records::{self, FENCE};
 
 impl Engine {
     /// Returns the fencing token of the last step that this shard completed.
-    fn fence(&self) -> Option<Fence> {
+    pub fn fence(&self) -> Option<Fence> {
         let bytes = system_records::read(self.store.view(), Db::STAGE, FENCE)?;
         Fence::from_bytes(*bytes.first_chunk()?)
     }
@@ -38,6 +38,9 @@ impl Engine {
     pub(crate) fn lacks_fence(&self, op: &OpRef<'_>) -> bool {
         let is_step = match op.command {
             CommandId::FlushDb => self.units.sharded().contains(op.db),
+            CommandId::DbSet => {
+                self.units.sharded().contains(op.db) && self.store.supports(Rule::DatabasePolicies)
+            }
             CommandId::FlushAll | CommandId::SnapshotCreate | CommandId::SnapshotRollback => true,
             command if command.spec().shards.spans_indexes() => {
                 self.units.sharded().contains(op.db) && self.store.supports(Rule::AtomicDefinitions)

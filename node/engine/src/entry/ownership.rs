@@ -8,7 +8,7 @@ use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::slot_map::{KeyGroups, ShardMap, Unit, UnitRange};
+use cairn_protocol::slot_map::{KeyGroups, ShardMap, ShardedDatabases, Unit, UnitRange};
 use cairn_protocol::transaction::{Step, TransactionId};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, StoreError};
@@ -23,7 +23,6 @@ use crate::keyspace::imported_accesses::adopt_accesses;
 use crate::keyspace::ownership::{
     UnitState, Units, UnitsChange, cross_shard_error, databases_in, decode_unit, is_shardable,
 };
-use crate::keyspace::protected_families::is_protected;
 use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::system_records::{SHARD_MAP, UNITS};
 
@@ -90,6 +89,7 @@ impl Units {
             }
             // CAIRN.DB LIST checks ownership itself, based on its cursor.
             CommandId::DbList => false,
+            CommandId::DbInfo if !is_whole => self.is_paused(),
             _ if is_tenant_scripting(spec, db.0) => !self.owns(db, b""),
             _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
                 !self.owns(db, b"")
@@ -141,7 +141,8 @@ impl Engine {
         db: Db,
         argv: Argv<'_>,
     ) -> Option<WireError> {
-        match self.units.owns_all() || self.puts.is_some() || db == Db::STAGE {
+        let is_policy = spec.id == CommandId::DbSet && self.store.supports(Rule::DatabasePolicies);
+        match self.units.owns_all() || self.puts.is_some() || db == Db::STAGE || is_policy {
             true => None,
             false => cross_shard_error(self.units.sharded(), self.units.groups(), spec, db.0, argv),
         }
@@ -279,32 +280,22 @@ impl Engine {
                 return Ok(Effects::default());
             }
             UnitsChange::ShardDatabases(databases) => {
-                self.persist_units(self.units.with_sharded(databases))?;
+                self.adopt_layout(databases, &groups().unwrap_or_default())?;
                 w.int(1);
                 return Ok(Effects::default());
             }
             UnitsChange::CheckShardable(db) => {
-                w.int(is_shardable(&self.store.view(), Db(db))?.into());
-                return Ok(Effects::default());
-            }
-            UnitsChange::AdoptGroups if self.store.supports(Rule::KeyGroups) => {
-                if let Some(new) =
-                    groups().filter(|it| it.revision() > self.units.groups().revision())
-                {
-                    let units = self.abort_imports()?.with_groups(&new);
-                    self.persist_units(units)?;
-                }
-                w.int(1);
+                w.int(is_shardable(&self.store, Db(db))?.into());
                 return Ok(Effects::default());
             }
             // Under other groups, the two shards would disagree on the keys of these units.
-            UnitsChange::AdoptGroups | UnitsChange::BeginImport(_) | UnitsChange::Transfer(_)
+            UnitsChange::BeginImport(_) | UnitsChange::Transfer(_)
                 if groups().as_ref() != Some(self.units.groups()) =>
             {
                 w.error(&Cause::TryAgain.error("the shard has other key groups"));
                 return Ok(Effects::default());
             }
-            _ if run.first.is_slot() && !self.units.sharded().contains(run.first.db()) => {
+            _ if run.first.series() > 0 && !self.units.sharded().contains(run.first.db()) => {
                 w.error(&Cause::TryAgain.error("the database is not sharded here yet"));
                 return Ok(Effects::default());
             }
@@ -388,6 +379,28 @@ impl Engine {
         Ok(Ok(is_paused || before.is_paused()))
     }
 
+    /// Applies [`UnitsChange::ShardDatabases`].
+    fn adopt_layout(
+        &mut self,
+        databases: ShardedDatabases,
+        groups: &KeyGroups,
+    ) -> Result<(), StoreError> {
+        let before = Arc::clone(&self.units);
+        let is_newer = groups.revision() > before.groups().revision();
+        let units = match is_newer && self.store.supports(Rule::KeyGroups) {
+            true => self.abort_imports()?.with_groups(groups),
+            false => Units::clone(&before),
+        };
+        for db in before.sharded().all().filter(|db| !units.sharded().contains(*db)).map(Db) {
+            self.store_writer().set_remote_bytes(db, 0)?;
+            if units.of(Unit::of_family(db.0)) == UnitState::Unowned {
+                // Only its indexes and settings were left here.
+                self.store_writer().forget_db(db, false)?;
+            }
+        }
+        self.persist_units(units.with_sharded(databases))
+    }
+
     /// Drops the keys that are being imported, and returns the units without them.
     fn abort_imports(&mut self) -> Result<Units, StoreError> {
         let before = Arc::clone(&self.units);
@@ -418,24 +431,21 @@ impl Engine {
         let units = Arc::clone(&self.units);
         for unit in run.units().filter(|unit| units.may_have_keys(*unit)) {
             let db = Db(unit.db());
-            if !unit.is_slot() {
-                self.store_writer().drop_db(db)?;
-                continue;
-            }
-            for slot in unit.slots() {
-                if !units.shares_slot(unit, slot) {
-                    self.store_writer().drop_slot(db, slot)?;
-                } else if units.of(unit) != UnitState::Unowned {
-                    self.store_writer()
-                        .drop_keys(db, slot, &|key| units.unit_of(db, key) == unit)?;
+            match unit.as_slot().filter(|_| !sharded.is_whole(unit)) {
+                None => self.store_writer().drop_db(db)?,
+                Some(slot) if !units.shares_slot(unit, slot) => {
+                    self.store_writer().drop_slot(db, slot)?
                 }
-                if unit.series() != 0 {
-                    continue;
-                }
-                let name = database_names::record_name(slot);
-                let directory = self.store.key(&name);
-                self.store_writer().remove_record(&directory)?;
+                Some(_) if units.of(unit) == UnitState::Unowned => {}
+                Some(slot) => self
+                    .store_writer()
+                    .drop_keys(db, slot, &|key| units.unit_of(db, key) == unit)?,
             }
+        }
+        for slot in run.slots().filter(|_| run.first.series() == 0) {
+            let name = database_names::record_name(slot);
+            let directory = self.store.key(&name);
+            self.store_writer().remove_record(&directory)?;
         }
         Ok(())
     }
@@ -443,14 +453,14 @@ impl Engine {
     /// _SHARDMAP text
     ///
     /// Compare-and-swap: accepts a map only if its revision is the stored one plus one, which
-    /// prevents lost updates. Replies 1 if accepted, else 0. The initial map also shards the
+    /// prevents lost updates. Replies and returns whether it did. The initial map also shards the
     /// databases that it names, since this shard still has all their keys.
     #[inline(never)]
     pub(crate) fn change_shard_map(
         &mut self,
         argv: Argv<'_>,
         w: &mut Writer<'_>,
-    ) -> Result<Effects, StoreError> {
+    ) -> Result<bool, StoreError> {
         let text = &argv[1];
         let known = read_shard_map(&self.store.view()).map_or(0, |map| map.revision);
         let map = std::str::from_utf8(text).ok().and_then(|text| ShardMap::decode(text).ok());
@@ -459,22 +469,22 @@ impl Engine {
         // Reject the initial shard map if a snapshot was taken just before it, since the keys must
         // then stay on the first shard.
         let mut keeps = known == 0 && !self.store.snapshots()?.is_empty();
-        keeps |= known == 0 && is_protected(&self.store.view(), Db(0));
         for db in sharded.others() {
-            keeps |= !is_shardable(&self.store.view(), Db(db))?;
+            keeps |= !is_shardable(&self.store, Db(db))?;
         }
-        let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
-        if follows && sharded.others().next().is_some() {
-            self.persist_units(self.units.with_sharded(sharded))?;
-        }
-        if follows {
+        let map = map.filter(|map| !keeps && map.revision == known + 1);
+        let follows = map.is_some();
+        if let Some(map) = map {
+            if sharded != ShardedDatabases::default() {
+                self.adopt_layout(sharded, map.groups())?;
+            }
             let key = self.store.key(SHARD_MAP);
             let mut store = self.store_writer();
             store.put_record(&key, SYSTEM_RECORD_META, text)?;
             store.mark_sharded();
         }
         w.int(follows.into());
-        Ok(Effects::default())
+        Ok(follows)
     }
 }
 
@@ -709,7 +719,10 @@ mod tests {
         here.check(&[("MSET q 1 {q}a 2 q2 3 {q2}a 4", "+OK")]);
         let (give, slot) = (UnitsChange::Transfer(ShardId(1)), run_of("q"));
         assert!(under(&mut here, give, slot).starts_with("-TRYAGAIN"));
-        assert_eq!(under(&mut here, UnitsChange::AdoptGroups, UnitRange::ALL), ":1");
+        assert_eq!(
+            under(&mut here, UnitsChange::ShardDatabases(Default::default()), UnitRange::ALL),
+            ":1"
+        );
         assert!(change(&mut here, give, slot).starts_with("-TRYAGAIN"));
         let unit = map.unit_of(0, b"q2");
         for (run, left) in [(slot, ":3"), (UnitRange { first: unit, last: unit }, ":2")] {

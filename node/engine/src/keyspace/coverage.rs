@@ -24,9 +24,12 @@ pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
         let own = units.runs_in(range).filter(|(_, state)| *state == UnitState::Owned);
         own.map(|(run, _)| (run.first.get(), run.last.get()))
     };
-    let slots = units.sharded().units_of(db.0);
+    if !units.sharded().contains(db.0) {
+        return own(units.sharded().units_of(db.0)).map(|_| (0, SLOTS - 1)).collect();
+    }
+    let slots = UnitRange::of_series(units.groups().main_series(db.0));
     let mut all: Vec<_> = own(slots).collect();
-    for group in units.groups().of(db.0) {
+    for group in units.groups().of(db.0).filter(|group| !group.is_total()) {
         let (more, less) = (MORE | u16::from(group.series), LESS | u16::from(group.series));
         all.extend(own(group.units()).flat_map(|(first, last)| [(more, first), (less, last + 1)]));
         all.extend(own(slots).flat_map(|(first, last)| [(less, first), (more, last + 1)]));
@@ -63,7 +66,7 @@ pub fn covers_database(db: u64, reports: Vec<(u16, u16)>) -> bool {
     is_whole_database(db, &reports) || first_uncovered(&reports, 0).is_none()
 }
 
-/// Whether the ranges are the single unit of a database that is not sharded.
+/// Whether the ranges are the single unit of a whole database, as the previous release reports it.
 fn is_whole_database(db: u64, runs: &[(u16, u16)]) -> bool {
     let whole = Unit::of_family(db).get();
     db != 0 && runs == [(whole, whole)]

@@ -7,7 +7,7 @@ use cairn_store::{Db, DbInfo, Role};
 use super::{SYSTEM_RECORD_META, WriteContext};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::database_rules::{check_writable, schedule_maintenance};
-use crate::keyspace::protected_families::PROTECTED_POLICY;
+use crate::keyspace::policies::{PROTECTED_POLICY, Policy};
 use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 use crate::keyspace::system_records::HAS_PROTECTED;
 use crate::keyspace::tenants::has_tenants;
@@ -200,8 +200,22 @@ impl WriteContext<'_> {
         Ok(self.store.inner.delete_db(db)?)
     }
 
-    /// Deletes all keys and all databases with a root block. Tenants themselves are kept.
+    /// Deletes all keys and all databases with a root block. Tenants themselves are kept, and those of
+    /// the databases 0 to 15 that are protected stay so.
     pub(crate) fn clear_all(&mut self) -> Outcome {
+        let policy = |db| Policy::own(&self.store.view(), db).map(|policy| (db, policy));
+        let policies = Db::classic().map(policy).collect::<Result<Vec<_>, _>>()?;
+        self.delete_all()?;
+        for (db, policy) in policies {
+            self.store.set_remote_bytes(db, 0)?;
+            if policy.is_protected() {
+                self.set_policy(db, policy)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_all(&mut self) -> Outcome {
         let view = self.store.view();
         if view.database_from(0)?.is_none() {
             return Db::classic().try_for_each(|db| self.clear(db));

@@ -16,9 +16,10 @@ use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SlotId, hash_tag, slot_of};
 use cairn_protocol::slot_map::{KeyGroup, KeyGroups, ShardedDatabases, Unit, UnitRange};
-use cairn_store::{Change, Db, Record, Store, StoreError, View, cursor_at};
+use cairn_store::{Change, Db, Record, Rules, Store, StoreError, View, cursor_at};
 
 use crate::keyspace::locks::{LockName, Locks};
+use crate::keyspace::policies::Policy;
 use crate::keyspace::system_records::UNITS;
 use crate::keyspace::transaction_records::read_locks;
 
@@ -219,15 +220,19 @@ impl Units {
         self.sharded
     }
 
-    /// Returns a copy in which `databases` are sharded too. The owner of a whole database gets all
-    /// its slots.
+    /// Returns a copy in which those of `databases` from 1 to 15 are sharded too, unless they have
+    /// been made whole since.
     #[must_use]
     pub fn with_sharded(&self, databases: ShardedDatabases) -> Units {
-        let new = databases.others().filter(|db| !self.sharded.contains(*db));
-        new.fold(self.clone(), |units, db| {
-            let state = Some(self.of(Unit::of_family(db))).filter(|state| !state.is_hidden());
-            units.with(databases.units_of(db), state.unwrap_or(UnitState::Unowned))
-        })
+        let is_new = |db: &u64| !self.sharded.contains(*db) && !self.groups.is_made_whole(*db);
+        let new = databases.others().filter(is_new);
+        new.fold(self.clone(), |units, db| units.with(databases.units_of(db), self.of_whole(db)))
+    }
+
+    /// Returns the state that each slot of a whole database starts in when it is sharded.
+    fn of_whole(&self, db: u64) -> UnitState {
+        let state = Some(self.of(Unit::of_family(db))).filter(|state| !state.is_hidden());
+        state.unwrap_or(UnitState::Unowned)
     }
 
     /// Returns the key groups that this shard knows.
@@ -244,16 +249,26 @@ impl Units {
         if groups.revision() <= self.groups.revision() {
             return self.clone();
         }
-        let mut units = self.with_sharded(groups.all().iter().map(KeyGroup::db).collect());
-        let mut runs: Vec<_> = units.runs().filter(|(run, _)| !run.first.is_grouped()).collect();
+        let is_kept = |unit: Unit| {
+            !unit.is_grouped() && (unit.series() == 0 || !groups.is_made_whole(unit.db()))
+        };
+        let kept = self.runs().filter(|(run, _)| is_kept(run.first));
+        let were_whole = (0..Db::CLASSIC).filter(|db| self.groups.is_made_whole(*db));
+        let units = Units { groups: groups.clone(), ..Units::default() }
+            .with_runs(kept)
+            .with_sharded(groups.all().iter().map(KeyGroup::db).chain(were_whole).collect());
+        let mut runs: Vec<_> = units.runs().collect();
         for group in groups.all() {
-            let is_known = self.groups.all().iter().any(|known| known.since == group.since);
-            let like = if is_known { group.units() } else { units.sharded.units_of(group.db()) };
-            let like = units.runs_in(like);
-            runs.extend(like.map(|(run, state)| (run.with_series(group.series), state)));
+            if self.groups.all().iter().any(|known| known.since == group.since) {
+                runs.extend(self.runs_in(group.units()));
+            } else if self.sharded.contains(group.db()) {
+                let slots = self.runs_in(self.sharded.units_of(group.db()));
+                runs.extend(slots.map(|(run, state)| (run.with_series(group.series), state)));
+            } else {
+                runs.push((group.units(), self.of_whole(group.db())));
+            }
         }
         runs.sort_by_key(|(run, _)| *run);
-        units.groups = groups.clone();
         units.with_runs(runs)
     }
 
@@ -265,21 +280,21 @@ impl Units {
 
     /// Whether a unit can hold keys of its database.
     pub fn may_have_keys(&self, unit: Unit) -> bool {
-        self.sharded.has_keys(unit) && self.groups.may_have_keys(unit)
+        self.sharded.slots_of(unit).len() > 0 && self.groups.may_have_keys(unit)
     }
 
     /// Whether this shard may store keys of other units in a slot of `unit`.
     pub fn shares_slot(&self, unit: Unit, slot: SlotId) -> bool {
-        let groups = self.groups.of(unit.db()).filter(|group| group.may_have_keys_in(slot));
-        let all = groups.map(|group| Unit::of_series(group.series, slot));
-        all.chain([self.sharded.unit_of_slot(unit.db(), slot)])
-            .any(|other| other != unit && self.of(other) != UnitState::Unowned)
+        let groups = self.groups.of(unit.db()).map(|group| Unit::of_series(group.series, slot));
+        groups.chain([self.sharded.unit_of_slot(unit.db(), slot)]).any(|other| {
+            other != unit && self.may_have_keys(other) && self.of(other) != UnitState::Unowned
+        })
     }
 
     /// Iterates over the slots in which a range can have keys, each with its unit.
     pub fn slots_with_keys(&self, run: UnitRange) -> impl Iterator<Item = (Unit, SlotId)> {
-        let units = run.units().filter(|unit| self.may_have_keys(*unit));
-        units.flat_map(|unit| unit.slots().map(move |slot| (unit, slot)))
+        let units = run.units().filter(|unit| self.groups.may_have_keys(*unit));
+        units.flat_map(|unit| self.sharded.slots_of(unit).map(move |slot| (unit, slot)))
     }
 
     /// Returns the number and size of a unit's keys in one of its slots. Reads the slot's keys if it
@@ -331,7 +346,8 @@ impl Units {
     /// Returns the first slot at or after `slot` of which the shard lacks a unit, if `db` is sharded
     /// and has one.
     pub(crate) fn next_gap(&self, db: Db, slot: u16) -> Option<u16> {
-        let slots = self.sharded.contains(db.0).then(|| self.sharded.units_of(db.0))?;
+        let slots = self.sharded.contains(db.0).then(|| self.groups.main_series(db.0))?;
+        let slots = UnitRange::of_series(slots);
         let all = self.groups.of(db.0).map(KeyGroup::units).chain([slots]);
         let runs = all.flat_map(|series| self.runs_in(series));
         let gaps = runs.filter(|(run, state)| *state != UnitState::Owned && run.last.get() >= slot);
@@ -398,7 +414,8 @@ impl Units {
                 _ => runs.push((run, state)),
             }
         }
-        let sharded = runs.iter().map(|(run, _)| run.first.series().into()).collect();
+        let series = runs.iter().map(|(run, _)| u64::from(run.first.series()));
+        let sharded = ShardedDatabases::from_iter(series).with_zero(!self.groups.is_made_whole(0));
         if runs == [(UnitRange::ALL, UnitState::Owned)] {
             runs.clear();
         }
@@ -424,13 +441,12 @@ pub enum UnitsChange {
     Pause,
     /// Resumes the units. Replies 1, or 0 if they were not paused.
     Resume,
-    /// Adds the slot units of these databases, unless they exist. Replies 1. A shard must learn of
-    /// a sharded database before it imports any unit of it.
+    /// Adopts the key groups that the operation names, if they are newer, and adds the slot units of
+    /// these databases, unless they exist. Replies 1. A shard must learn of both before it imports
+    /// any unit.
     ShardDatabases(ShardedDatabases),
     /// Changes nothing. Replies 1 if the database [can be sharded](is_shardable), else 0.
     CheckShardable(u64),
-    /// Adopts the key groups that the operation names, if they are newer. Replies 1.
-    AdoptGroups,
 }
 
 impl UnitsChange {
@@ -445,7 +461,6 @@ impl UnitsChange {
             UnitsChange::Resume => (7, 0),
             UnitsChange::ShardDatabases(databases) => (8, databases.bits().into()),
             UnitsChange::CheckShardable(db) => (9, db),
-            UnitsChange::AdoptGroups => (10, 0),
         }
     }
 
@@ -479,7 +494,6 @@ impl UnitsChange {
             7 => UnitsChange::Resume,
             8 => UnitsChange::ShardDatabases(ShardedDatabases::from_bits(number.try_into().ok()?)),
             9 if number < Db::CLASSIC => UnitsChange::CheckShardable(number),
-            10 => UnitsChange::AdoptGroups,
             _ => return None,
         };
         let (first, last) = argv.get(3)?.split_first_chunk()?;
@@ -502,14 +516,17 @@ pub(crate) fn decode_unit(bytes: &[u8]) -> Option<Unit> {
     }
 }
 
-/// Whether a database is free of snapshots, branches and rules, which need all its keys on one
+/// Whether a database is free of snapshots, branches and the rules that need all its keys on one
 /// shard.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if the database table is corrupt.
-pub fn is_shardable(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
-    let family = view.family(db)?;
-    Ok(family.iter().all(|(member, info)| *member == db && info.rules == Default::default()))
+pub fn is_shardable(store: &Store, db: Db) -> Result<bool, StoreError> {
+    let is_plain = |rules: Rules| match store.supports(Rule::DatabasePolicies) {
+        true => Policy::default().applied_to(rules) == Rules::default(),
+        false => rules == Rules::default(),
+    };
+    Ok(store.view().family(db)?.iter().all(|(member, info)| *member == db && is_plain(info.rules)))
 }
 
 /// Appends the operation for an ownership transition. `deadlines` is the number of keys with a TTL
@@ -559,14 +576,14 @@ pub fn cross_shard_error(
         CommandId::Sort | CommandId::SortRo if is_sharded => {
             return check_sort_patterns(groups, db, argv);
         }
-        CommandId::Select | CommandId::In => return None,
+        CommandId::Select | CommandId::In | CommandId::DbInfo => return None,
         // Snapshots that predate sharding can still be read and dropped.
         CommandId::DbSnapshots | CommandId::DbNumber | CommandId::DbDrop | CommandId::DbList => {
             return None;
         }
-        _ if is_sharded && spec.parent == Some(CommandId::Db) => {
-            &format!("database {db} spans all shards; use another database or a home")
-        }
+        _ if is_sharded && spec.parent == Some(CommandId::Db) => &format!(
+            "database {db} spans all shards; use another, or run `cairn cluster unshard-db {db}`"
+        ),
         CommandId::SwapDb if is_sharded => CROSS_DB_REASON,
         _ if databases::numeric_args(spec.id, argv).any(is_apart) => CROSS_DB_REASON,
         _ => return None,

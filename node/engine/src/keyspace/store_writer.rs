@@ -99,10 +99,16 @@ impl StoreWriter<'_> {
     }
 
     /// Deletes a database with a root block without notifying clients. A sharded one keeps its
-    /// keys, which are dropped by slot.
+    /// keys, which are dropped by slot, and its policy.
     pub(crate) fn forget_db(&mut self, db: Db, is_sharded: bool) -> cairn_store::Result<()> {
         match is_sharded {
-            true => self.inner.put_db_info(db, &cairn_store::DbInfo::default()),
+            true => {
+                let (view, mut info) = (self.inner.view(), cairn_store::DbInfo::default());
+                if self.inner.supports(cairn_protocol::compat::Rule::DatabasePolicies) {
+                    info.rules = super::policies::Policy::own(&view, db)?.applied_to(info.rules);
+                }
+                self.inner.put_db_info(db, &info)
+            }
             false => {
                 self.invalidate_indexes(db);
                 self.inner.delete_db(db)
@@ -328,6 +334,7 @@ impl WriteContext<'_> {
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         self.update_derived()?;
         self.store.drop_db(db)?;
+        self.store.set_remote_bytes(db, 0)?;
         self.effects.changed = self.effects.changed.saturating_add(keys);
         Ok(())
     }

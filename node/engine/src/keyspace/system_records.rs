@@ -7,6 +7,8 @@
 //! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
 //! | users and settings | `server::acl`, `server::settings` | unchanged | the first | no |
 //! | scripts and functions, except tenants' | `dry_run::scripts` | restored | all | no |
+//! | the defaults of named databases | `policies` | unchanged | all | no |
+//! | the bytes of a quota that other shards use | `policies` | restored | per shard | no |
 //! | snapshot and branch numbers | `snapshot_and_branch_ids` | unchanged | per shard | no |
 //! | database names | `database_names` | unchanged | per shard | minutes after their databases |
 //! | dedup records | `dedup` | unchanged | per shard | after two minutes |
@@ -37,6 +39,10 @@ pub(crate) const NAMES: &[u8] = b"{names}";
 pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
 /// An empty marker record: the shard has had a protected family.
 pub(crate) const HAS_PROTECTED: &[u8] = b"{names}protected";
+/// Name of the record of the named databases' defaults.
+pub(crate) const DEFAULTS: &[u8] = b"{defaults}";
+/// Name prefix of the records of a sharded database's size on other shards.
+pub(crate) const REMOTE_BYTES: &[u8] = b"{remote}";
 /// Name prefix of the prepared parts of cross-shard transactions.
 pub(crate) const PREPARED: &[u8] = b"{txn}p";
 /// Name prefix of their decisions.
@@ -61,6 +67,8 @@ pub enum SystemRecord {
     Users,
     /// A script or a function.
     Script,
+    /// The defaults of named databases.
+    Defaults,
     /// Numbers assigned to snapshots and branches.
     Numbers,
     /// The names of one slot's databases.
@@ -87,6 +95,7 @@ impl SystemRecord {
             _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => SystemRecord::Dedup,
             _ if name.starts_with(DECISIONS) => SystemRecord::Decision,
             _ if name.starts_with(EVENTS) => SystemRecord::Event,
+            DEFAULTS => SystemRecord::Defaults,
             SHARD_MAP | UNITS | FENCE | SCRATCH => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
@@ -100,6 +109,7 @@ impl SystemRecord {
         matches!(
             self,
             SystemRecord::Users
+                | SystemRecord::Defaults
                 | SystemRecord::Numbers
                 | SystemRecord::Names
                 | SystemRecord::Dedup
@@ -116,7 +126,7 @@ impl SystemRecord {
     /// Whether all shards store it, so that it must be copied to a new shard.
     #[must_use]
     pub fn is_shared(self) -> bool {
-        self == SystemRecord::Script
+        matches!(self, SystemRecord::Script | SystemRecord::Defaults)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Tries a change of the functions or indexes on a copy of their definitions, before all shards
-//! commit to it. The ordinary handlers thus decide whether it is valid.
+//! Tries a change of the functions, indexes or policies on a copy of their definitions, before all
+//! shards commit to it. The ordinary handlers thus decide whether it is valid.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,13 @@ use super::temporary_pool::TemporaryPool;
 use crate::base::compat::ENGINE_VERSION;
 use crate::base::failure::Fatal;
 use crate::base::seeded_rng::OpEnv;
+use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::script_control::FUNCTION_COUNTS_KEY;
 use crate::dry_run::{DirectEnv, DryRun, ScriptRequest, Scripts, library_names};
 use crate::index::catalogue;
-use crate::keyspace::system_records;
+use crate::keyspace::ownership::is_shardable;
+use crate::keyspace::policies::Defaults;
+use crate::keyspace::system_records::{self, DEFAULTS};
 use crate::search::index_lookup::{IndexSurvey, ResolvedIndex};
 
 /// Applies a command, and returns its reply.
@@ -52,15 +55,43 @@ pub fn try_index_change(op: &OpRef<'_>, names: &[(&[u8], IndexSurvey)]) -> Resul
     run(&mut pool, op.command, 0, op.argv())
 }
 
-/// The system records that hold a shard's function libraries, except tenants'.
+/// Checks a CAIRN.DB SET in a sharded database, or a change of the defaults that `view` has.
+///
+/// # Errors
+/// The error for the client.
+pub fn check_policy_change(view: View<'_>, op: &OpRef<'_>) -> Result<(), String> {
+    let failed = |why: &dyn std::fmt::Display| format!("ERR {why}");
+    let mut pool = new_pool().map_err(|why| failed(&why))?;
+    let mut ops = Vec::new();
+    for (pattern, policy) in Defaults::of(&view).iter() {
+        DatabaseChange::SetDefault(pattern.to_vec(), policy).encode(&mut ops, Db(0));
+    }
+    pool.apply(&ops, Proto::Resp2).map_err(|why| failed(&why))?;
+    let reply = run(&mut pool, op.command, op.db, op.argv()).map_err(|why| failed(&why))?;
+    if let Some(error) = reply.strip_prefix(b"-") {
+        return Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned());
+    }
+    match is_shardable(pool.engine.store(), Db(op.db)).map_err(|why| failed(&why))? {
+        true => Ok(()),
+        false => Err(format!(
+            "ERR database {0} spans all shards, so it takes only MAXMEMORY and POLICY: use another, \
+             or run `cairn cluster unshard-db {0}`",
+            op.db
+        )),
+    }
+}
+
+/// The system records that hold a shard's function libraries, except tenants', and the defaults of
+/// named databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionRecords(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl FunctionRecords {
     /// Reads them.
     pub fn of(view: View<'_>) -> FunctionRecords {
-        let names =
-            library_names(view, Db::STAGE).into_iter().chain([FUNCTION_COUNTS_KEY.to_vec()]);
+        let names = library_names(view, Db::STAGE)
+            .into_iter()
+            .chain([FUNCTION_COUNTS_KEY, DEFAULTS].map(Vec::from));
         let read = |name: Vec<u8>| {
             let value = system_records::read(view, Db::STAGE, &name)?;
             Some((name, value.to_vec()))

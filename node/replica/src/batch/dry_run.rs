@@ -633,7 +633,7 @@ impl Batch {
         // them. Use a dummy key to check that this shard owns the database.
         let words = [&b"get"[..], b""];
         let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
-        let runs_in_family = db != Db(0) && !spec.keys.is_empty();
+        let runs_in_family = !spec.keys.is_empty();
         // A shard that is paused, or still empty, may not have the current functions.
         let is_serving = |engine: &Engine| {
             engine.units().sharded().contains(db.0)

@@ -25,6 +25,8 @@ const LOST_AFTER: Duration = Duration::from_secs(10);
 /// A learner that replies but makes no progress for this long, for example on a full disk, is
 /// removed. It may not rejoin for the same duration.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// A node no longer counts as waiting once it has not asked for this long.
+const WAITING_FOR: Duration = Duration::from_secs(5);
 /// Timeout for removing a member.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for committing address changes.
@@ -43,8 +45,10 @@ struct ChangeState {
     in_progress: Option<Arc<Newcomer>>,
     /// Learners abandoned for lack of progress, and when.
     stuck: BTreeMap<NodeId, Instant>,
-    /// Nodes that are waiting to join and were already logged.
-    waiting: BTreeSet<NodeId>,
+    /// The nodes that are waiting to join, and when each last asked.
+    waiting: BTreeMap<NodeId, Instant>,
+    /// Until when new nodes have to wait.
+    deferred_until: Option<Instant>,
 }
 
 /// The node being added, or a placeholder while a previous leader's change is being completed.
@@ -74,20 +78,44 @@ impl MembershipChange {
         }
     }
 
+    /// Makes nodes that are not members yet wait for `duration`, from now on.
+    pub fn defer_joins(&self, duration: Duration) {
+        self.state.lock().deferred_until = Some(self.executor.now() + duration);
+    }
+
+    /// Returns the number of nodes that are waiting to be added.
+    pub fn waiting_count(&self) -> usize {
+        let (mut changes, now) = (self.state.lock(), self.executor.now());
+        changes.waiting.retain(|_, at| now - *at < WAITING_FOR);
+        changes.waiting.len()
+    }
+
+    /// Whether a new node has to wait.
+    fn defers(&self, node: NodeId) -> bool {
+        let (mut changes, now) = (self.state.lock(), self.executor.now());
+        let defers = changes.deferred_until.is_some_and(|until| now < until);
+        if defers && changes.waiting.insert(node, now).is_none() {
+            tracing::info!("node {node} is waiting to be added: the data is being sharded first");
+        }
+        defers
+    }
+
     /// Starts adding `node`. Returns `None` if `node` recently stalled as a learner, or if another
     /// change is running. If that change's learner has the same address, it is marked as replaced.
     fn begin(&self, node: NodeId, address: &str) -> Option<Arc<Newcomer>> {
-        let mut changes = self.state.lock();
+        let (mut changes, now) = (self.state.lock(), self.executor.now());
         if let Some(other) = changes.in_progress.clone() {
             let is_replaced = !address.is_empty() && other.address == address && other.node != node;
             other.is_replaced.fetch_or(is_replaced, Ordering::Relaxed);
-            let is_news = !address.is_empty() && other.node != node && changes.waiting.insert(node);
+            let is_news = !address.is_empty()
+                && other.node != node
+                && changes.waiting.insert(node, now).is_none();
             if is_news {
                 tracing::info!("node {node} is waiting to be added: {other} first");
             }
             return None;
         }
-        let now = self.executor.now();
+        changes.waiting.remove(&node);
         changes.stuck.retain(|_, at| now - *at < STUCK_AFTER);
         if changes.stuck.contains_key(&node) {
             return None;
@@ -98,9 +126,7 @@ impl MembershipChange {
     }
 
     fn end(&self) {
-        let mut changes = self.state.lock();
-        changes.in_progress = None;
-        changes.waiting.clear();
+        self.state.lock().in_progress = None;
     }
 
     /// Bars `node` for a while, so that others can join.
@@ -255,7 +281,10 @@ impl Replica {
     /// If an existing member has the same address and is unreachable, it has lost its disk and is
     /// replaced. If it is reachable, it has moved, and its address must be updated first.
     pub fn admit(self: &Arc<Self>, node: NodeId, address: &str) {
-        self.admit_all(&[(node, address)], BTreeSet::new());
+        let is_known = self.members().iter().any(|it| it.node == node || it.address == address);
+        if is_known || !self.membership_change.defers(node) {
+            self.admit_all(&[(node, address)], BTreeSet::new());
+        }
     }
 
     /// Like [`Self::admit`], for several nodes that are promoted in one change. Unreachable members

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use cairn_acl::stored_users::{self, CHANGES};
 use cairn_acl::user::{DEFAULT, User};
+use cairn_cluster::membership::shards::PendingEvent;
 use cairn_cluster::membership::user_sync;
 use cairn_cluster::routing::ShardRoute;
 use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
 use cairn_config::Settings;
+use cairn_engine::system_records::SETTINGS;
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::WireError;
+use cairn_protocol::database::STAGE;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::{Limits, Proto, Value, ValueDecoder};
 use cairn_protocol::slot_map::Unit;
@@ -85,13 +88,20 @@ impl Draft {
 pub struct UserStore<'a> {
     pub(super) shared: &'a Shared,
     fanout: Fanout<'a>,
+    event: Option<&'a PendingEvent>,
 }
 
 impl<'a> UserStore<'a> {
     /// Creates a store that sends requests on behalf of `fanout`.
     pub fn new(shared: &'a Shared, fanout: Fanout<'a>) -> UserStore<'a> {
         let fanout = Fanout { proto: Proto::Resp3, allows_stale: false, once: None, ..fanout };
-        UserStore { shared, fanout }
+        UserStore { shared, fanout, event: None }
+    }
+
+    /// Makes the first change of a user or of the settings record `event`.
+    #[must_use]
+    pub fn signing(self, event: Option<&'a PendingEvent>) -> UserStore<'a> {
+        UserStore { event, ..self }
     }
 
     /// Reads keys of the hidden database.
@@ -128,9 +138,14 @@ impl<'a> UserStore<'a> {
         if replacements.is_empty() {
             return Ok(Vec::new());
         }
+        let unsigned = PendingEvent::default();
+        let event = self.event.filter(|_| are_users || replacements[0].0 == SETTINGS);
         let fill = |batch: &mut Batch| {
-            for (key, old, new) in replacements {
-                stored_users::push_replace(batch, key, old.as_deref(), new.as_deref());
+            let events = event.into_iter().chain(std::iter::repeat(&unsigned));
+            for ((key, old, new), event) in replacements.iter().zip(events) {
+                let (command, words) =
+                    stored_users::replacement(key, old.as_deref(), new.as_deref());
+                event.push_signed(batch, command, STAGE, &words);
             }
             if are_users {
                 stored_users::push_count(batch);
@@ -140,6 +155,9 @@ impl<'a> UserStore<'a> {
         let changes = replies.pop_if(|_| are_users);
         let made: Vec<bool> =
             replies.iter().map(|reply| !matches!(reply, Value::Null | Value::Int(0))).collect();
+        if let Some(event) = event.filter(|_| made.first() == Some(&true)) {
+            event.take();
+        }
         if let Some(changes) = changes.filter(|_| made.contains(&true)) {
             self.announce(count_in(&changes)).await;
         }

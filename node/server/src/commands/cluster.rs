@@ -31,7 +31,7 @@ pub(super) fn answer(
     if !cx.session.is_direct && (cx.shared.peers.is_none() || !is_discovery) {
         return Err(replication::no_cluster());
     }
-    let seen = || Topology::of(cx.shared, cx.client);
+    let seen = || Topology::of(cx.shared, cx.client, cx.session.is_direct.then_some(cx.session.db));
     match spec.id {
         Id::ClusterKeySlot => w.int(slot_of(&argv[2]).get().into()),
         Id::ClusterSlots => slots(&seen(), w),
@@ -372,7 +372,9 @@ fn count_keys(cx: &Context<'_>, slot: SlotId) -> i64 {
         let engine = replica.read_data();
         let (units, view) = (engine.units(), engine.store().view());
         let grouped = units.groups().of(0).map(|group| Unit::of_series(group.series, slot));
-        let own = grouped.chain([Unit::of_slot(0, slot)]).filter(|it| units.of(*it).is_visible());
+        let own = grouped
+            .chain([units.sharded().unit_of_slot(0, slot)])
+            .filter(|it| units.of(*it).is_visible());
         own.map(|unit| units.measure(&view, unit, slot).0).sum::<u64>()
     };
     let count: u64 = cx.shared.shards.local().iter().map(|router| count(router.replica())).sum();

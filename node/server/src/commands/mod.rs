@@ -130,6 +130,8 @@ pub(super) enum FollowUp {
     Sync,
     /// Executes a subcommand of CAIRN.BACKUP.
     Backup,
+    /// Executes CAIRN.DB DEFAULT or DEFAULTS.
+    Defaults,
     /// Executes a subcommand of CAIRN.ERASE.
     Erase,
     /// Sends keys to another server.
@@ -294,6 +296,7 @@ fn run(
         Id::BackupBegin | Id::BackupNext | Id::BackupCall | Id::BackupForget => {
             return Ok(FollowUp::Backup);
         }
+        Id::DbDefault | Id::DbDefaults => return Ok(FollowUp::Defaults),
         Id::EraseHolders | Id::EraseWipe => return Ok(FollowUp::Erase),
         Id::BackupEnd => {
             cx.session.backup = None;

@@ -45,6 +45,7 @@ pub(super) fn parse_layout_change(
             }
         }
         CommandId::LayoutShardDb => AdminCommand::ShardDatabase(database(2)?),
+        CommandId::LayoutUnshardDb => AdminCommand::UnshardDatabase(database(2)?),
         CommandId::LayoutGroup => {
             let pattern =
                 |text| KeyPattern::new(text).map_err(|why| WireError::Custom(format!("ERR {why}")));

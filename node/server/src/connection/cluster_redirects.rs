@@ -98,7 +98,9 @@ pub(super) async fn await_leaders(caller: &Caller, routes: &Routes) {
         |route: &ShardRoute| shared.shard_manager.leader(route).is_some_and(is_reached);
     let is_led = || match routes.table() {
         None => has_leader(&ShardRoute::Local(shared.shards.first().clone())),
-        Some(table) => table.routes_of(0).all(has_leader),
+        Some(table) => {
+            table.map.slot_counts().into_keys().filter_map(|it| table.route(it)).all(has_leader)
+        }
     };
     let mut backoff = Backoff::fast();
     while start.elapsed() < LEADER_WAIT_TIMEOUT && !is_led() {

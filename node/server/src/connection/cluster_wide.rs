@@ -1,13 +1,19 @@
 //! Commands that all shards execute atomically, under the cluster's coordinator: snapshots and flushes.
 
-use cairn_cluster::routing::multi_shard::MergedReply;
-use cairn_protocol::WireError;
+use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT, MergedReply};
+use cairn_host::backoff::Backoff;
+use cairn_host::clock;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::operation::Action;
 use cairn_protocol::resp::Argv;
+use cairn_protocol::{Cause, WireError};
 use cairn_store::layout::backup::SNAPSHOT_PREFIX;
 
 use super::caller::Caller;
+
+const NO_ANSWER: WireError = WireError::Static(
+    "ERR the database's shard has not answered: check the outcome before retrying",
+);
 
 /// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
 /// operation.
@@ -24,17 +30,35 @@ pub(super) async fn run_operation(
         CommandId::SnapshotRollback => rollback(argv),
         _ => return None,
     };
-    let done = match action {
-        Ok(action) => operate(caller, action).await,
-        Err(refusal) => Err(refusal),
+    let action = match action {
+        Ok(action) => action,
+        Err(refusal) => return Some(MergedReply::Refused(refusal)),
     };
-    Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done))
+    let (start, mut backoff) = (clock::now(), Backoff::fast());
+    let fanout = Fanout { db, ..caller.multi_shard_executor() };
+    loop {
+        match operate(caller, action.clone()).await {
+            Err(why) if why.is_wrong_shard() && start.elapsed() < MIGRATION_TIMEOUT => {
+                // The database has become whole.
+                backoff.wait().await;
+                match fanout.define_on_owner(spec, argv).await {
+                    Ok(None) => {}
+                    Ok(reply) => return reply,
+                    Err(_) => return Some(MergedReply::Refused(NO_ANSWER)),
+                }
+            }
+            done => return Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done)),
+        }
+    }
 }
 
 /// Has the coordinator run an action.
 pub(super) async fn operate(caller: &Caller, action: Action) -> Result<(), WireError> {
     let done = caller.thread.shared.shard_manager.operate_as(action, caller.session.user.name());
-    done.await.map_err(|why| WireError::Custom(with_error_code(why)))
+    done.await.map_err(|why| match Cause::of(&why) {
+        Some(Cause::WrongShard) => WireError::WrongShard,
+        _ => WireError::Custom(with_error_code(why)),
+    })
 }
 
 fn flush(spec: &Spec, db: u64, argv: Argv<'_>) -> Result<Action, WireError> {

@@ -1,44 +1,39 @@
 //! Adds the commands that change users, settings or the cluster to the event log.
 
-use std::sync::Arc;
-
+use cairn_cluster::membership::shards::PendingEvent;
 use cairn_protocol::command::secrets::{REDACTED, redacted_args};
 use cairn_protocol::command::{CommandId as Id, Spec};
 use cairn_protocol::event::{Event, Kind};
 use cairn_protocol::resp::Argv;
-use tokio::sync::Semaphore;
 
 use super::caller::Caller;
 
-/// Bounds the events that wait for the first shard.
-static IN_FLIGHT: Semaphore = Semaphore::const_new(256);
-
-/// Records a server command if it has made such a change. The client does not wait for that.
-pub(super) fn record_change(caller: &Caller, spec: &'static Spec, argv: Argv<'_>, reply: &[u8]) {
-    let Some(kind) = kind_of(spec) else { return };
-    // No reply means an unknown outcome. A tenant's settings are not the cluster's, and it must not
-    // be able to displace the operator's events.
-    if matches!(reply, [] | [b'-', ..] | b":0\r\n") || caller.session.user.tenant().is_some() {
-        return;
-    }
-    let Ok(permit) = IN_FLIGHT.try_acquire() else { return };
-    let (subject, words) = describe(spec, argv);
-    let (user, detail) = (caller.session.user.name().to_vec(), words.join(&b' '));
-    let event = Event { kind, user, subject: subject.join(&b' '), detail, ..Event::default() };
-    let manager = Arc::clone(&caller.thread.shared.shard_manager);
-    tokio::spawn(async move {
-        if manager.has_event_log()
-            && let Err(why) = manager.record_event(&event).await
-        {
-            tracing::warn!("the event log may lack {}: {why}", spec.name);
-        }
-        drop(permit);
+/// Returns the event of a server command, if it makes such a change.
+pub(super) fn event_of(caller: &Caller, spec: &'static Spec, argv: Argv<'_>) -> PendingEvent {
+    // A tenant's settings are not the cluster's, and it must not be able to displace the operator's
+    // events.
+    let kind = kind_of(spec).filter(|_| {
+        caller.session.user.tenant().is_none() && caller.thread.shared.shard_manager.has_event_log()
     });
+    PendingEvent::new(kind.map(|kind| {
+        let (subject, words) = describe(spec, argv);
+        let (user, detail) = (caller.session.user.name().to_vec(), words.join(&b' '));
+        Event { kind, user, subject: subject.join(&b' '), detail, ..Event::default() }
+    }))
+}
+
+/// Records the event before the client gets its `reply`, if the command has succeeded and none of its
+/// writes has done so.
+pub(super) async fn finish_event(caller: &Caller, event: &PendingEvent, reply: &[u8]) {
+    // No reply means an unknown outcome.
+    if event.is_pending() && !matches!(reply, [] | [b'-', ..] | b":0\r\n") {
+        Box::pin(caller.thread.shared.shard_manager.record_unsigned(event)).await;
+    }
 }
 
 fn kind_of(spec: &Spec) -> Option<Kind> {
     match spec.id {
-        Id::ConfigSet => Some(Kind::Setting),
+        Id::ConfigSet | Id::DbDefault => Some(Kind::Setting),
         Id::AclSetUser | Id::AclDelUser | Id::AclLoad => Some(Kind::User),
         Id::TenantCreate | Id::TenantSet | Id::TenantRenew => Some(Kind::User),
         Id::TenantSuspend | Id::TenantResume => Some(Kind::User),
@@ -61,6 +56,7 @@ fn describe<'a>(spec: &'static Spec, argv: Argv<'a>) -> (Vec<&'a [u8]>, Vec<&'a 
             words = argv.iter().take(3).chain(rules).collect();
             subject.push(words[2]);
         }
+        Id::DbDefault => subject.push(words[2]),
         Id::AclDelUser => {
             words = argv.iter().collect();
             subject.extend(&words[2..]);

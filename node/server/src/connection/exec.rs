@@ -19,7 +19,7 @@ use super::async_commands::wait_replicas::answer_wait_now;
 use super::backpressure::append_reply;
 use super::batch_limits::{SUBMIT_BYTES, weight_bytes};
 use super::classify::fail_transaction;
-use super::command_events::record_change;
+use super::command_events::{event_of, finish_event};
 use super::command_stats::{note_call, note_failure};
 use super::exactly_once::abandon_transaction;
 use super::routes::{Rerouting, migrating_error};
@@ -252,11 +252,18 @@ impl Connection {
                 note_failure(&self.caller, spec, &scratch.out[from..]);
                 continue;
             }
+            let event = event_of(&self.caller, spec, argv);
             let mut cx = self.caller.context(self.routes.current());
             match commands::execute(&mut cx, spec, argv, &mut scratch.out) {
                 FollowUp::Change(changes) => {
-                    change_shared_settings(&self.caller, &self.socket, scratch, from, &changes)
-                        .await
+                    change_shared_settings(
+                        &self.caller,
+                        &self.socket,
+                        scratch,
+                        from,
+                        (&changes, &event),
+                    )
+                    .await
                 }
                 FollowUp::OtherNodes(command) => {
                     let (shared, proto) = (&self.caller.thread.shared, self.caller.session.proto);
@@ -276,7 +283,7 @@ impl Connection {
                 _ => {}
             }
             note_failure(&self.caller, spec, &scratch.out[from..]);
-            record_change(&self.caller, spec, argv, &scratch.out[from..]);
+            finish_event(&self.caller, &event, &scratch.out[from..]).await;
             let nanos = clock::nanos_since(start);
             note_call(&self.caller.thread, spec, nanos);
             let reply_bytes = scratch.out.len().saturating_sub(from);

@@ -19,7 +19,7 @@ use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;
 use super::search::search;
-use super::shared_definitions::{change_functions, change_indexes, changes_functions};
+use super::shared_definitions::{change_definitions, change_functions, changes_functions};
 use super::socket::Socket;
 
 /// Executes a multi-shard command.
@@ -44,7 +44,7 @@ pub(super) async fn fan_out(
             Some(MergedReply::One(caller.run_script_across(spec, argv).await?))
         }
         Target::Database(Merge::Definitions) => {
-            Some(Box::pin(change_indexes(caller, spec, argv)).await?)
+            Some(Box::pin(change_definitions(caller, spec, caller.session.db, argv)).await?)
         }
         Target::All(_) if changes_functions(caller, spec) => Some(
             Box::pin(change_functions(caller, spec, argv))

@@ -33,6 +33,7 @@ use super::caller::Caller;
 use super::cluster_wide::run_operation;
 use super::pending_batches::ShardBatches;
 use super::scripts_across_shards::runs_script;
+use super::shared_definitions::change_definitions;
 use crate::Shared;
 use crate::commands::session::Session;
 
@@ -394,8 +395,7 @@ impl Routes {
             argv,
             if count < CROSS_SLOT_SAMPLE { 1 } else { CROSS_SLOT_SAMPLE },
         );
-        let fails = |db: &u64| {
-            let map = &ShardMap::by_slot([*db].into_iter().collect());
+        self.shared.shard_manager.record_cross_slot(session.db, spec, |map| {
             match (target_of(map, session, spec, argv), &session.queue) {
                 (Err(_), Some(queue)) => check_commands(map, queue.ops()).is_err(),
                 (Err(_), None) => {
@@ -404,10 +404,7 @@ impl Routes {
                 }
                 (Ok(_), _) => false,
             }
-        };
-        if let Some(db) = [0, session.db].into_iter().find(fails) {
-            self.shared.shard_manager.record_cross_slot(db, spec);
-        }
+        });
     }
 
     /// Whether a command's values could not pass between shards, as far as a local replica knows.
@@ -531,7 +528,7 @@ impl Routes {
                     target @ (Target::Keys(_)
                     | Target::Atomic
                     | Target::Database(
-                        Merge::Sum | Merge::Concat | Merge::Any | Merge::Cursor,
+                        Merge::Sum | Merge::Concat | Merge::Any | Merge::Cursor | Merge::Catalogue,
                     )),
                 ) if !op.has_staged()
                     && (once.is_none() || target == Target::Atomic)
@@ -551,6 +548,11 @@ impl Routes {
                         Some(done) => Ok(for_client(caller.encode_reply(|w| done.write(w)))),
                         None => refuse(&migrating_error()),
                     };
+                }
+                Ok(Target::Database(Merge::Definitions)) if is_last && once.is_none() => {
+                    let change = change_definitions(caller, op.command.spec(), op.db, op.argv());
+                    let done = Box::pin(change).await?;
+                    return Ok(for_client(caller.encode_reply(|w| done.write(w))));
                 }
                 Ok(_) => return refuse(&migrating_error()),
                 Err(error) => return refuse(&error),

@@ -1,19 +1,25 @@
-//! Changes of the functions and index definitions. On several shards, they are cluster-wide
+//! Changes of the functions, index definitions and policies. On several shards, they are cluster-wide
 //! operations.
 
 use cairn_cluster::membership::shards::FUNCTIONS_CHANGED;
-use cairn_cluster::routing::multi_shard::{MIGRATION_TIMEOUT, MergedReply};
-use cairn_engine::{ENGINE_VERSION, FunctionRecords, ScriptRequest, with_approximation};
+use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT, MergedReply};
+use cairn_engine::{
+    Defaults, ENGINE_VERSION, FunctionRecords, Policy, ScriptRequest, parse_default,
+    with_approximation,
+};
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
-use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::operation::Action;
-use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::{Argv, Value};
+use cairn_protocol::{Cause, WireError};
+use cairn_replica::batch::Batch;
 use cairn_replica::replica::scripting::interpreter_memory_bytes;
 use cairn_store::Db;
+
+use crate::acl::user_store::UserStore;
 
 use super::Disconnected;
 use super::caller::Caller;
@@ -35,10 +41,11 @@ async fn write_on_all(caller: &Caller, op: Vec<u8>) -> Result<(), WireError> {
     operate(caller, Action::Write(op)).await
 }
 
-/// Runs FT.CREATE or another change of a database's indexes.
-pub(super) async fn change_indexes(
+/// Runs FT.CREATE or another change of a database's indexes, or CAIRN.DB SET.
+pub(super) async fn change_definitions(
     caller: &Caller,
     spec: &'static Spec,
+    db: u64,
     argv: Argv<'_>,
 ) -> Result<MergedReply, Disconnected> {
     let adds_fields = matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter);
@@ -46,16 +53,26 @@ pub(super) async fn change_indexes(
         .then(|| with_approximation(argv));
     let words: Vec<&[u8]> = approximate.iter().flatten().map(Vec::as_slice).collect();
     let argv = if approximate.is_some() { Argv::from(&words[..]) } else { argv };
-    let fanout = caller.multi_shard_executor();
-    let reply = match fanout.define_on_owner(spec, argv).await.map_err(|_| Disconnected)? {
-        Some(reply) => reply,
-        None if !is_supported(caller) => MergedReply::Refused(WireError::Static(
-            "TRYAGAIN the indexes of a sharded database cannot change until all nodes are upgraded",
-        )),
-        None => {
-            let mut op = Vec::new();
-            encode_op(&mut op, spec.id, caller.session.db, argv);
-            write_on_all(caller, op).await.map_or_else(MergedReply::Refused, |()| MergedReply::Done)
+    let fanout = Fanout { db, ..caller.multi_shard_executor() };
+    let (start, mut backoff) = (clock::now(), Backoff::fast());
+    let reply = loop {
+        if let Some(reply) = fanout.define_on_owner(spec, argv).await.map_err(|_| Disconnected)? {
+            break reply;
+        }
+        if !is_supported(caller) {
+            break MergedReply::Refused(WireError::Static(
+                "TRYAGAIN the indexes and settings of a sharded database cannot change until all \
+                 nodes are upgraded",
+            ));
+        }
+        let mut op = Vec::new();
+        encode_op(&mut op, spec.id, db, argv);
+        match write_on_all(caller, op).await {
+            // The database has become whole.
+            Err(why) if why.is_wrong_shard() && start.elapsed() < MIGRATION_TIMEOUT => {
+                backoff.wait().await
+            }
+            done => break done.map_or_else(MergedReply::Refused, |()| MergedReply::Done),
         }
     };
     if adds_fields && matches!(reply, MergedReply::Done) {
@@ -115,4 +132,50 @@ pub(super) async fn change_functions(
             written => return written.map(|()| MergedReply::One(reply)),
         }
     }
+}
+
+/// Runs CAIRN.DB DEFAULT or DEFAULTS.
+pub(super) async fn run_defaults(
+    caller: &Caller,
+    spec: &Spec,
+    argv: Argv<'_>,
+) -> Result<Value, WireError> {
+    let (shared, start, mut backoff) = (&caller.thread.shared, clock::now(), Backoff::fast());
+    if !shared.shards.first().catch_up().await {
+        return Err(WireError::Static("CLUSTERDOWN the leader of shard 0 does not answer"));
+    }
+    let defaults = Defaults::of(&shared.first_replica().read_data().store().view());
+    if spec.id == CommandId::DbDefaults {
+        return Ok(Value::Array(defaults.iter().map(describe_default).collect()));
+    }
+    if !is_supported(caller) {
+        return Err(WireError::Static("TRYAGAIN defaults need all nodes to be upgraded"));
+    }
+    let mut op = Vec::new();
+    parse_default(&defaults, argv)?.encode(&mut op, Db(0));
+    let fill = |batch: &mut Batch| {
+        batch.push_encoded(CommandId::InternalDatabase.spec(), |out| out.extend_from_slice(&op));
+    };
+    while !shared.shards.is_sharded() {
+        let store = UserStore::new(shared, caller.multi_shard_executor());
+        match store.execute_on_shard(None, fill).await {
+            Err(why)
+                if Cause::of(&why.text()) == Some(Cause::WrongShard)
+                    && start.elapsed() < MIGRATION_TIMEOUT =>
+            {
+                backoff.wait().await
+            }
+            done => return done.map(|_| Value::Simple("OK".to_owned())),
+        }
+    }
+    write_on_all(caller, op).await.map(|()| Value::Simple("OK".to_owned()))
+}
+
+fn describe_default((pattern, policy): (&[u8], Policy)) -> Value {
+    let text = |text: &str| Value::Bulk(text.into());
+    Value::Map(vec![
+        (text("pattern"), Value::Bulk(pattern.to_vec())),
+        (text("maxmemory"), Value::Int(policy.limit_bytes.cast_signed())),
+        (text("policy"), text(if policy.number > 0 { policy.eviction().name() } else { "" })),
+    ])
 }

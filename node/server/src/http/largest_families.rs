@@ -73,7 +73,7 @@ impl LargestFamilies {
         let bytes = view.family_bytes(db)?;
         let position = self.current.partition_point(|family| family.bytes >= bytes);
         if position < TOP_COUNT {
-            let limit_bytes = view.db_info(db)?.map_or(0, |facts| facts.rules.limit_bytes);
+            let limit_bytes = cairn_engine::Policy::of(view, db)?.limit_bytes;
             let (keys, relatives) = (view.len(db), view.relatives(db)?.0);
             let name = name_of(view, db)?.map(|name| String::from_utf8_lossy(&name).into_owned());
             self.current.insert(position, Family { db, name, bytes, keys, relatives, limit_bytes });

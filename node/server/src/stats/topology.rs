@@ -68,8 +68,9 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Returns the current topology as presented to `client`.
-    pub fn of(shared: &Shared, client: &Client) -> Topology {
+    /// Returns the current topology as presented to `client`, which is redirected for the keys of
+    /// `direct_db`, if any.
+    pub fn of(shared: &Shared, client: &Client, direct_db: Option<u64>) -> Topology {
         let (shards, first) = (&shared.shards, shared.first_replica());
         let table = shards.is_sharded().then(|| shards.table());
         let known = first.members();
@@ -105,8 +106,10 @@ impl Topology {
                 }
             }
             Some(table) => {
-                // For a user with a home, all slots map to the leader of the home's shard.
-                let home = client.user().and_then(|user| user.home()).map(Unit::of_family);
+                // For a home or a whole database, all slots map to the leader of its shard.
+                let whole = direct_db.filter(|db| !table.map.sharded().contains(*db));
+                let home =
+                    client.user().and_then(|user| user.home()).or(whole).map(Unit::of_family);
                 let mut last = None;
                 for unit in (0..SLOTS).filter_map(Unit::new) {
                     let (slot, shard) = (unit.get(), table.holder(home.unwrap_or(unit)));

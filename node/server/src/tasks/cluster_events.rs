@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_protocol::database::CLASSIC;
+use cairn_cluster::membership::shards::shard_count;
 use cairn_protocol::event::{Event, Kind};
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_replica::recovery::RESTORED;
@@ -157,12 +157,10 @@ fn layout(shared: &Shared) -> String {
         return UNSHARDED.to_owned();
     }
     let table = shared.shards.table();
-    let (map, new) = (&table.map, table.map.new_shards().len());
-    let count = map.slot_counts().keys().filter(|shard| **shard != ShardId::FIRST).count() + new;
-    let sharded = (0..CLASSIC).filter(|db| map.sharded().contains(*db)).map(|db| db.to_string());
-    let state = if map.is_migrating() || new > 0 { "begun" } else { "complete" };
-    format!(
-        "{state}; shards: {count}; sharded databases: {}",
-        sharded.collect::<Vec<_>>().join(", ")
-    )
+    let map = &table.map;
+    let sharded = Vec::from_iter(map.sharded().all().map(|db| db.to_string())).join(", ");
+    let sharded = if sharded.is_empty() { "none" } else { &sharded };
+    let state =
+        if map.is_migrating() || !map.new_shards().is_empty() { "begun" } else { "complete" };
+    format!("{state}; shards: {}; sharded databases: {sharded}", shard_count(map))
 }

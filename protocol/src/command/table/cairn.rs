@@ -142,7 +142,15 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Divides one of the databases 1 to 15 among all shards by hash slot.")
+        .summary("Divides one of the databases 0 to 15 among all shards by hash slot.")
+        .complexity("O(N) in the number of shards before the answer; then its keys are copied")
+        .args(&[Arg::value("db", ArgType::Integer)]),
+    Spec::server(Id::LayoutUnshardDb, "cairn.cluster|unshard-db", 3, Timing::InOrder, Shards::Node)
+        .within(Id::Layout)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .reply(Reply::Simple)
+        .about(Group::Cairn, SINCE)
+        .summary("Moves a sharded database to one shard, where it becomes whole again.")
         .complexity("O(N) in the number of shards before the answer; then its keys are copied")
         .args(&[Arg::value("db", ArgType::Integer)]),
     Spec::server(Id::LayoutGroup, "cairn.cluster|group", -5, Timing::InOrder, Shards::Node)

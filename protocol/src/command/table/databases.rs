@@ -20,6 +20,8 @@ const NUMBER: Arg = Arg::value("count", ArgType::Integer);
 const CURSOR: Arg = Arg::value("cursor", ArgType::Integer);
 const COUNT: Arg = NUMBER.token("COUNT").optional();
 const TTL: Arg = Arg::value("milliseconds", ArgType::Integer).token("TTL").optional();
+const MAXMEMORY: Arg = Arg::value("bytes", ArgType::Integer).token("MAXMEMORY").optional();
+const POLICY: Arg = Arg::value("policy", ArgType::String).token("POLICY").optional();
 const FROM: Arg = Arg::block("from", &[DATABASE, Arg::value("made-ms", ArgType::Integer)])
     .token("FROM")
     .optional();
@@ -40,6 +42,12 @@ const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
 const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> Spec {
     let row = Spec::write(id, name, arity, Space::Family, Effort::Keys, Shards::One);
     db_subcommand(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)
+}
+
+const fn defaults(id: Id, name: &'static str, arity: i16) -> Spec {
+    db_subcommand(Spec::server(id, name, arity, Timing::InOrder, Shards::Node))
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .complexity("O(N) where N is the number of patterns and shards")
 }
 
 pub(super) const ROWS: &[Spec] = &[
@@ -165,14 +173,26 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[
             Arg::flag("reset", "RESET").optional(),
             TTL,
-            Arg::value("bytes", ArgType::Integer).token("MAXMEMORY").optional(),
-            Arg::value("policy", ArgType::String).token("POLICY").optional(),
+            MAXMEMORY,
+            POLICY,
             Arg::value("snapshots", ArgType::Integer).token("KEEP").optional(),
             Arg::value("branches", ArgType::Integer).token("BRANCHES").optional(),
             Arg::block("schedule", &[Arg::value("seconds", ArgType::Integer), NUMBER])
                 .token("SCHEDULE")
                 .optional(),
         ]),
+    defaults(Id::DbDefault, "cairn.db|default", -4)
+        .reply(Reply::Simple)
+        .summary("Sets the memory limit and policy of the databases with this name or `prefix*`.")
+        .args(&[
+            Arg::value("pattern", ArgType::String),
+            Arg::flag("reset", "RESET").optional(),
+            MAXMEMORY,
+            POLICY,
+        ]),
+    defaults(Id::DbDefaults, "cairn.db|defaults", 2)
+        .reply(Reply::Array)
+        .summary("Returns the patterns that have a default memory limit or policy."),
     read(Id::DbInfo, "cairn.db|info", 2, Effort::Short)
         .reply(Reply::Map)
         .summary("Returns the database's size, last use and rules, and its branches."),

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_engine::{EvictionPolicy, PROTECTED_POLICY};
+use cairn_engine::{EvictionPolicy, PROTECTED_POLICY, Policy};
 use cairn_protocol::event::SCRATCH_BRANCH;
 use cairn_protocol::resp::Value;
 use cairn_store::{Db, DbInfo, Role, Rules};
@@ -317,9 +317,15 @@ impl<'c, 'a> History<'c, 'a> {
             left
         };
         let wanted = settings(db, if has_keys { old } else { first });
+        // The cluster reports what applies, which includes the default for its name.
+        let view = self.copier.old.main_view();
+        let applied = |rules| {
+            let policy = Policy::in_rules(rules).or_default(&view, db);
+            policy.map_or(rules, |policy| policy.applied_to(rules))
+        };
         if wanted != settings(db, left)
             && [left, first]
-                .map(|it| settings(db, it))
+                .map(|it| settings(db, applied(it)))
                 .contains(&live_settings(db, &self.call(live, &[b"INFO"])?))
         {
             let words = ["SET"].into_iter().chain(wanted.iter().map(String::as_str));

@@ -17,7 +17,6 @@ const FULL_PERCENT: u64 = 90;
 const WELL_USED_PERCENT: u64 = 85;
 pub(super) const SPREAD_NAMED: &str =
     "Spread its keys over several databases, or move them to one of databases 0 to 15.";
-const RESTRICTS: &str = "A sharded database cannot become whole again.";
 
 /// A problem with the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +33,9 @@ fn is_full(shard: &ShardStatus) -> bool {
     shard.limit_bytes > 0 && shard.bytes >= shard.limit_bytes / 100 * FULL_PERCENT
 }
 
-/// Returns the one of databases 1 to 15 that has most of a shard's data, if any.
+/// Returns the one of databases 0 to 15 that has most of a shard's data, if any.
 fn main_database(shard: &ShardStatus) -> Option<u64> {
-    (1..CLASSIC).find(|db| shard.bytes_of(*db) > shard.bytes / 2)
+    (0..CLASSIC).find(|db| shard.bytes_of(*db) > shard.bytes / 2)
 }
 
 /// Returns the shards that take half of a full node, while other nodes lack them.
@@ -49,17 +48,22 @@ fn confined_shards<'a>(map: &ShardMap, seen: &'a ClusterView) -> Vec<&'a ShardSt
     map.shards.keys().filter_map(|shard| seen.working(*shard)).filter(is_confined).collect()
 }
 
-/// Returns those of databases 1 to 15 that are whole, and have most of such a shard.
+/// Returns those of databases 0 to 15 that are whole, and have most of such a shard.
 fn confined_databases(map: &ShardMap, seen: &ClusterView) -> Vec<u64> {
     let databases = confined_shards(map, seen).into_iter().filter_map(main_database);
     databases.filter(|db| !map.sharded().contains(*db)).collect()
 }
 
-/// Returns those of databases 1 to 15 that are whole, and take over a quarter of the smallest node.
-pub(super) fn large_databases(map: &ShardMap, seen: &ClusterView) -> Vec<u64> {
+/// Returns those of databases 0 to 15 that take over a quarter of the smallest node.
+pub(super) fn large_databases(seen: &ClusterView) -> Vec<u64> {
     let large_bytes = seen.capacities().into_iter().min().map_or(u64::MAX, |bytes| bytes / 4);
-    let is_large = |db: &u64| seen.led.values().any(|led| led.bytes_of(*db) > large_bytes);
-    (1..CLASSIC).filter(|db| !map.sharded().contains(*db)).filter(is_large).collect()
+    let bytes = |db| seen.led.values().map(|led| led.bytes_of(db)).sum::<u64>();
+    (0..CLASSIC).filter(|db| bytes(*db) > large_bytes).collect()
+}
+
+/// Returns those that are whole.
+pub(super) fn large_whole_databases(map: &ShardMap, seen: &ClusterView) -> Vec<u64> {
+    large_databases(seen).into_iter().filter(|db| !map.sharded().contains(*db)).collect()
 }
 
 /// Advises more shards if a node is full, and the shards are too large to fill the others.
@@ -92,8 +96,7 @@ pub(super) fn unplaced_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
     let mut situation = seen.placement_state(map);
     situation.is_resharding = false;
     // Until the first split is complete, the shards lack their part of the first shard's keys.
-    let pending_bytes =
-        if map.shards_of(0).contains(&ShardId::FIRST) { seen.bytes(ShardId::FIRST) } else { 0 };
+    let pending_bytes = if map.has_units_on_first() { seen.bytes(ShardId::FIRST) } else { 0 };
     for shard in situation.shards.values_mut() {
         shard.bytes += pending_bytes / map.shards.len() as u64;
     }
@@ -116,9 +119,8 @@ impl ShardManager {
                 what: format!(
                     "The cluster is short of memory, and each of its {nodes} nodes holds all data."
                 ),
-                remedy: format!(
-                    "Run `cairn cluster shards auto` to use the memory of all nodes. {RESTRICTS}"
-                ),
+                remedy: "Run `cairn cluster shards auto` to use the memory of all nodes."
+                    .to_owned(),
                 is_blocking: false,
             }),
             planned => planned.err(),
@@ -184,7 +186,7 @@ impl ShardManager {
                 Some((why, remedy)) => (format!("{what}: {why}."), remedy),
                 None => (format!("{what}."), format!("Run `cairn cluster {command}`.")),
             };
-            add(false, what, &format!("{remedy} {RESTRICTS}"));
+            add(false, what, &remedy);
         }
         if confined_shards(&map, &seen).iter().any(|led| led.largest_named_bytes > led.bytes / 2) {
             let what = "A named database fills its nodes, and cannot use the others.";

@@ -18,8 +18,9 @@ const MERGE_FILL: f64 = 0.2;
 const INDIVISIBLE_SHARE: f64 = 0.95;
 /// No node should hold more than this multiple of its fair share.
 const SKEW_MAX: f64 = 1.085;
-/// A split that misses that aim must still reduce the skew by this much.
-const SKEW_GAIN_MIN: f64 = 0.03;
+/// A split that misses that aim must still divide the fullest node's data by this much. The skew would
+/// not do: it counts empty shards too, so more of them always reduce it.
+const GAIN_MIN: f64 = 1.03;
 /// The replicas that a node holds at least, and that the smallest holds at most.
 const REPLICAS_PER_NODE: (u64, u64) = (3, 20);
 
@@ -52,6 +53,11 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
     let small_nodes = capacity_bytes / (capacity_bytes / nodes / 2).max(*smallest_bytes);
     let [fewest, most] = [REPLICAS_PER_NODE.0 * nodes, REPLICAS_PER_NODE.1 * small_nodes]
         .map(|all| (all.div_ceil(replicas) as usize).min(SHARDS_MAX));
+    if current == 0 && seen.joining > 0 {
+        // They take whole replicas afterward.
+        let all = REPLICAS_PER_NODE.0 * (nodes + seen.joining as u64);
+        return (all.div_ceil(replicas) as usize).min(SHARDS_MAX);
+    }
     let bytes: u64 = map.shards.keys().chain([&ShardId::FIRST]).map(|it| seen.bytes(*it)).sum();
     let is_sparse = (bytes as f64) * (replicas as f64) < MERGE_FILL * capacity_bytes as f64;
     if current > most || current > fewest && is_sparse {
@@ -64,15 +70,15 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
     };
     let balance = |parts| balance_after_split(&situation, &parents, parts);
     let (count, now) = (parents.len().max(1), balance(1));
-    let mut best = (1, now.skew);
-    if now.fullest >= SHORT_FILL {
+    let (is_needed, mut best) = (now.fullest >= SHORT_FILL, (1, now));
+    if is_needed {
         for parts in fewest.div_ceil(count).max(2)..=most / count {
-            if best.1 <= SKEW_MAX {
+            if best.1.skew <= SKEW_MAX {
                 break;
             }
-            let skew = balance(parts).skew;
-            if skew <= SKEW_MAX || skew + SKEW_GAIN_MIN <= best.1 {
-                best = (parts, skew);
+            let then = balance(parts);
+            if then.skew <= SKEW_MAX || then.fullest * GAIN_MIN <= best.1.fullest {
+                best = (parts, then);
             }
         }
     }
@@ -83,8 +89,8 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
 struct Parent {
     nodes: Vec<NodeId>,
     bytes: u64,
-    /// The part that is in whole databases, which a split does not divide.
-    whole_bytes: u64,
+    /// The sizes of its whole databases, which a split hands to the parts in turn.
+    whole_bytes: Vec<u64>,
 }
 
 /// Returns the sizes of a shard's databases that are not divided by slot.
@@ -94,8 +100,8 @@ fn whole_databases(
     shard: ShardId,
 ) -> impl Iterator<Item = u64> {
     seen.led.get(&shard).into_iter().flat_map(|led| {
-        let whole = (1..CLASSIC).filter(|db| !map.sharded().contains(*db));
-        whole.map(|db| led.bytes_of(db)).chain([led.largest_named_bytes])
+        let whole = (0..CLASSIC).filter(|db| !map.sharded().contains(*db));
+        whole.map(|db| led.bytes_of(db)).chain([led.largest_named_bytes]).filter(|bytes| *bytes > 0)
     })
 }
 
@@ -109,7 +115,7 @@ fn existing_shards(map: &ShardMap, seen: &ClusterView) -> Vec<Parent> {
     let each = map.shards.iter().map(|(shard, placed)| Parent {
         nodes: placed.nodes.clone(),
         bytes: seen.bytes(*shard),
-        whole_bytes: whole_databases(map, seen, *shard).sum(),
+        whole_bytes: whole_databases(map, seen, *shard).collect(),
     });
     each.collect()
 }
@@ -124,8 +130,8 @@ fn first_shards(
     let whole: Vec<u64> = whole_databases(map, seen, ShardId::FIRST).collect();
     let share_bytes = seen.bytes(ShardId::FIRST).saturating_sub(whole.iter().sum()) / count as u64;
     let each = placement::place(situation, count).into_iter().enumerate().map(|(at, nodes)| {
-        let whole_bytes = whole.iter().skip(at).step_by(count).sum();
-        Parent { nodes, bytes: share_bytes + whole_bytes, whole_bytes }
+        let whole_bytes: Vec<u64> = whole.iter().copied().skip(at).step_by(count).collect();
+        Parent { nodes, bytes: share_bytes + whole_bytes.iter().sum::<u64>(), whole_bytes }
     });
     each.collect()
 }
@@ -133,11 +139,12 @@ fn first_shards(
 /// Returns the balance that placement reaches once each parent is split into `parts`.
 fn balance_after_split(situation: &ClusterState, parents: &[Parent], parts: usize) -> Balance {
     let children = parents.iter().flat_map(|parent| {
-        let share_bytes = parent.bytes.saturating_sub(parent.whole_bytes) / parts as u64;
+        let share_bytes =
+            parent.bytes.saturating_sub(parent.whole_bytes.iter().sum()) / parts as u64;
         (0..parts).map(move |part| Replicas {
             nodes: parent.nodes.clone(),
             leader: None,
-            bytes: share_bytes + if part == 0 { parent.whole_bytes } else { 0 },
+            bytes: share_bytes + parent.whole_bytes.iter().skip(part).step_by(parts).sum::<u64>(),
             is_changing: false,
             is_down: false,
         })

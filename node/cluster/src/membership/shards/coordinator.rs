@@ -6,15 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_engine::{encode_shard_map, read_shard_map};
+use cairn_engine::read_shard_map;
 use cairn_host::backoff::Backoff;
 use cairn_host::units::human_bytes;
 use cairn_protocol::cluster::forward::{ORDER, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::event::Event;
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::{KeyPattern, ShardMap, ShardedDatabases};
+use cairn_protocol::slot_map::{KeyPattern, SHARDS_MAX, ShardMap, ShardedDatabases};
 use cairn_raft::runtime::Instant;
 use cairn_replica::batch::Submission;
 use cairn_replica::replica::{GroupMember, Role};
@@ -26,14 +27,14 @@ use super::key_groups::GroupChange;
 use super::node_status::NodeStatus;
 use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
-use super::{ShardManager, advice, auto_sharding, database_sharding, lost_shards, reshard};
+use super::{PendingEvent, ShardManager, advice, auto_sharding, lost_shards, reshard};
 use crate::membership::placement::{Action, ClusterState, Node, NodeState, step};
 use crate::routing::shard_client::ShardClient;
 
 /// Interval between planning passes.
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 /// The same, additionally, while the data is unsharded.
-const UNSHARDED_INTERVAL: Duration = Duration::from_millis(400);
+const UNSHARDED_INTERVAL: Duration = Duration::from_millis(200);
 /// A status report of this age is ignored.
 pub(super) const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 /// Changes stop waiting for a node after this much silence, which covers most restarts.
@@ -62,8 +63,10 @@ pub enum AdminCommand {
     /// Reshard to this number of shards, or let the number follow the data. Unsharded data is
     /// sharded together with these databases.
     Shards(Option<usize>, ShardedDatabases),
-    /// Divide one of the databases 1 to 15 by slot.
+    /// Divide one of the databases 0 to 15 by slot.
     ShardDatabase(u64),
+    /// Make one of them whole.
+    UnshardDatabase(u64),
     /// Keep the keys of a database that match these patterns on one shard.
     AddGroup(u64, Vec<KeyPattern>),
     /// Remove the key group of a database that has this pattern.
@@ -101,6 +104,7 @@ impl AdminCommand {
                 }
             }
             AdminCommand::ShardDatabase(db) => format!("shard-db {db}"),
+            AdminCommand::UnshardDatabase(db) => format!("unshard-db {db}"),
             AdminCommand::AddGroup(db, patterns) => {
                 let words: Vec<String> = patterns.iter().map(KeyPattern::encode).collect();
                 format!("add-group {db} {}", words.join(" "))
@@ -129,6 +133,7 @@ impl AdminCommand {
                 AdminCommand::Shards(count, ShardedDatabases::from_bits(bits))
             }
             ["shard-db", db] => AdminCommand::ShardDatabase(db.parse().ok()?),
+            ["unshard-db", db] => AdminCommand::UnshardDatabase(db.parse().ok()?),
             ["add-group", db, ref patterns @ ..] => {
                 let patterns = patterns.iter().map(|word| KeyPattern::decode(word));
                 AdminCommand::AddGroup(db.parse().ok()?, patterns.collect::<Option<_>>()?)
@@ -174,7 +179,7 @@ struct Delayed {
     retire: Pending<Vec<ShardId>>,
     discard: Pending<BTreeSet<ShardId>>,
     count: Pending<usize>,
-    first_split: Pending<(usize, usize)>,
+    first_split: Pending<usize>,
 }
 
 impl ShardManager {
@@ -207,7 +212,7 @@ impl ShardManager {
             if map == known {
                 continue;
             }
-            match self.commit_map(map).await {
+            match self.commit_map(map, &PendingEvent::default()).await {
                 Ok(()) => lines.iter().for_each(|line| tracing::warn!("{line}")),
                 Err(why) => tracing::debug!("the shard map was not updated: {why}"),
             }
@@ -244,7 +249,7 @@ impl ShardManager {
             return;
         }
         let command = AdminCommand::resharding(Some(self.settings.shards));
-        if let Err(why) = self.execute_admin(command.clone()).await {
+        if let Err(why) = self.execute_admin(command.clone(), &PendingEvent::default()).await {
             tracing::warn!("--{}: {why}", command.encode());
             self.sleep(STATUS_MAX_AGE).await;
         }
@@ -256,17 +261,22 @@ impl ShardManager {
     }
 
     /// Commits `map`, which must derive from the latest revision.
-    pub(super) async fn commit_map(&self, mut map: ShardMap) -> Result<(), String> {
+    pub(super) async fn commit_map(
+        &self,
+        mut map: ShardMap,
+        event: &PendingEvent,
+    ) -> Result<(), String> {
         map.revision += 1;
         let mut submission = Submission::new();
         let mut client = ShardClient::new(self.shards.first(), 0, &self.stats, &mut submission);
-        let spec = CommandId::InternalShardMap.spec();
-        client.batch().push_encoded(spec, |out| encode_shard_map(out, &map));
+        let words = [&b"_shardmap"[..], &map.encode().into_bytes()];
+        event.push_signed(&mut client.batch(), CommandId::InternalShardMap, 0, &words);
         client.run().await;
         let mut reply = Vec::new();
         client.batch().take_replies(&mut reply);
         match &reply[..] {
             b":1\r\n" => {
+                event.take();
                 self.follow_map();
                 Ok(())
             }
@@ -327,7 +337,8 @@ impl ShardManager {
         }
         map.is_auto = Some(true);
         let count = plan::shard_count(map);
-        let wanted = match plan::is_resharding(map) {
+        let is_unsettled = map.gathered_database().is_some() || self.has_newcomers();
+        let wanted = match plan::is_resharding(map) || is_unsettled {
             true => count,
             false => auto_sharding::wanted_count(map, seen),
         };
@@ -425,6 +436,7 @@ impl ShardManager {
             silent: members.iter().filter(is_silent).map(|member| member.node).collect(),
             led: self.statuses.shard_statuses(now, STATUS_MAX_AGE),
             granularity_bytes: capacities.min().unwrap_or_default() / GRANULARITY_DIVISOR,
+            joining: self.shards.first().replica().membership_change.waiting_count(),
         }
     }
 
@@ -433,21 +445,37 @@ impl ShardManager {
     /// # Errors
     /// The command is rejected, or its outcome is unknown.
     pub async fn submit_admin(&self, command: AdminCommand) -> Result<String, String> {
+        self.submit_admin_as(command, &PendingEvent::default()).await
+    }
+
+    /// Like [`Self::submit_admin`], for a client's command.
+    ///
+    /// # Errors
+    /// As [`Self::submit_admin`].
+    pub async fn submit_admin_as(
+        &self,
+        command: AdminCommand,
+        event: &PendingEvent,
+    ) -> Result<String, String> {
         if command == AdminCommand::AcceptCopies {
             return self.accept_copies().await;
         }
+        let signature = event.encoded().map(|event| format!("\n{}", hex::encode(event)));
+        let text = command.encode() + &signature.unwrap_or_default();
         let start = self.now();
         let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
             let first = self.shards.first().replica();
             let leader = match first.raft.role() {
-                Role::Leader if first.is_in_term() => return self.execute_admin(command).await,
+                Role::Leader if first.is_in_term() => {
+                    return self.execute_admin(command, event).await;
+                }
                 Role::Leader => None,
                 Role::Follower(leader) => leader,
             };
             if let Some(to) = leader {
-                match self.send_admin(to, command.encode(), ADMIN_TIMEOUT).await {
-                    Ok(Some(answer)) => return answer,
+                match self.send_admin(to, text.clone(), ADMIN_TIMEOUT).await {
+                    Ok(Some(answer)) => return answer.inspect(|_| drop(event.take())),
                     Err(error) if error.may_be_executed() => {
                         return Err(format!(
                             "{error}: the change may still have been applied, so check before you \
@@ -484,12 +512,18 @@ impl ShardManager {
     /// Executes a forwarded command. Returns `None` if this node is not the coordinator.
     pub async fn serve_admin(&self, text: &[u8]) -> Option<Reply> {
         let text = std::str::from_utf8(text).unwrap_or_default();
-        let command = AdminCommand::decode(text);
+        let (text, event) = text.split_once('\n').unwrap_or((text, ""));
+        let event = hex::decode(event).ok().and_then(|bytes| Event::decode_all(&bytes)?.pop());
+        let (command, event) = (AdminCommand::decode(text), PendingEvent::new(event));
         if !self.is_coordinator() && command != Some(AdminCommand::AcceptCopies) {
             return None;
         }
         let done = if let Some(command) = command {
-            self.execute_admin(command).await
+            let done = self.execute_admin(command, &event).await;
+            if done.is_ok() {
+                self.record_unsigned(&event).await;
+            }
+            done
         } else if let Some(request) = OperationRequest::decode(text) {
             match self.coordinate(&request).await {
                 Ok(()) => Ok("OK".to_owned()),
@@ -503,21 +537,22 @@ impl ShardManager {
         Some(Reply::Forward(Forwarded::Done { count, flags: ORDER, payload: text.into() }))
     }
 
-    pub(super) async fn execute_admin(&self, command: AdminCommand) -> Result<String, String> {
+    pub(super) async fn execute_admin(
+        &self,
+        command: AdminCommand,
+        event: &PendingEvent,
+    ) -> Result<String, String> {
         match command {
-            AdminCommand::Shards(count, databases) => self.reshard(count, databases).await,
-            AdminCommand::ShardDatabase(db) => {
-                let running = self.lock_operations().await.map_err(Failure::into_text)?;
-                let (map, seen) = self.survey_for_change(true).await?;
-                database_sharding::check(&map, &seen, db)?;
-                self.shard_database(&running, db).await?;
-                Ok(format!("sharding database {db}"))
+            AdminCommand::Shards(count, databases) => self.reshard(count, databases, event).await,
+            AdminCommand::ShardDatabase(db) => self.shard_database(db, event).await,
+            AdminCommand::UnshardDatabase(db) => {
+                self.change_groups(GroupChange::Gather(db), event).await
             }
             AdminCommand::AddGroup(db, patterns) => {
-                self.change_groups(GroupChange::Add(db, &patterns)).await
+                self.change_groups(GroupChange::Add(db, &patterns), event).await
             }
             AdminCommand::RemoveGroup(db, pattern) => {
-                self.change_groups(GroupChange::Remove(db, &pattern)).await
+                self.change_groups(GroupChange::Remove(db, &pattern), event).await
             }
             AdminCommand::AcceptCopies => self.accept_own_copies(),
             AdminCommand::TransferLeadership => {
@@ -531,18 +566,20 @@ impl ShardManager {
                 self.remove_checked(node).await
             }
             AdminCommand::Discard(shards) => {
-                let done =
-                    self.change_map(true, |map, seen| self.discard(map, seen, &shards)).await;
+                let done = self
+                    .change_map(true, event, |map, seen| self.discard(map, seen, &shards))
+                    .await;
                 done.inspect(|done| tracing::warn!("{done}"))
             }
             AdminCommand::Replicas(count) => {
-                self.change_map(false, |map, _| self.set_replicas(map, count)).await
+                self.change_map(false, event, |map, _| self.set_replicas(map, count)).await
             }
             AdminCommand::Drain(node, is_draining) => {
-                self.change_map(false, |map, _| self.drain(map, node, is_draining)).await
+                self.change_map(false, event, |map, _| self.drain(map, node, is_draining)).await
             }
             AdminCommand::Move(shard, from, to) => {
-                self.change_map(false, |map, _| self.move_replica(map, shard, from, to)).await
+                self.change_map(false, event, |map, _| self.move_replica(map, shard, from, to))
+                    .await
             }
         }
     }
@@ -557,14 +594,26 @@ impl ShardManager {
             self.await_all_statuses().await?;
         }
         let map = self.stored_map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
-        let seen = self.cluster_view(&map);
-        Ok((map, seen))
+        // The leaders learn of an operation that has just ended within moments.
+        let (start, mut backoff) = (self.now(), Backoff::fast());
+        loop {
+            let seen = self.cluster_view(&map);
+            let lags = |shard: &ShardId| {
+                seen.working(*shard).is_some_and(|it| it.revision < map.committed.revision)
+            };
+            if !needs_all || !map.shards.keys().any(lags) || self.now() - start > STATUS_TIMEOUT {
+                return Ok((map, seen));
+            }
+            self.sleep(backoff.next_delay()).await;
+            self.refresh_statuses().await;
+        }
     }
 
     /// Commits a change to the map of sharded data.
     async fn change_map(
         &self,
         needs_all_statuses: bool,
+        event: &PendingEvent,
         change: impl FnOnce(&mut ShardMap, &ClusterView) -> Result<String, String>,
     ) -> Result<String, String> {
         let _guard = self.map_lock.lock().await;
@@ -577,7 +626,7 @@ impl ShardManager {
             );
         }
         let done = change(&mut map, &seen)?;
-        self.commit_map(map).await.map(|()| done)
+        self.commit_map(map, event).await.map(|()| done)
     }
 
     /// Starts resharding to `count` shards, or automatically.
@@ -585,20 +634,25 @@ impl ShardManager {
         &self,
         count: Option<usize>,
         databases: ShardedDatabases,
+        event: &PendingEvent,
     ) -> Result<String, String> {
         // No shards may be added during a cluster-wide snapshot.
-        let _idle = self.lock_operations().await.map_err(Failure::into_text)?;
+        let idle = self.lock_operations().await.map_err(Failure::into_text)?;
+        if count.is_some_and(|count| (2..=SHARDS_MAX).contains(&count)) {
+            self.shard_zero_before_split(&idle).await?;
+        }
         let _guard = self.map_lock.lock().await;
         let (mut map, seen) = self.survey_for_change(true).await?;
         if map.shards.is_empty() && count.is_none_or(|count| count == 1) {
             // `cairn cluster` sends this only with `--yes` while such commands are in use.
-            let is_confirmed = count.is_none() && self.cross_slot_commands().contains_key(&0);
+            let is_confirmed =
+                count.is_none() && self.reported_cross_slot_commands().contains_key(&0);
             let growth =
                 Growth { is_auto: count.is_none(), databases, is_confirmed, ..self.growth() };
             let planned =
                 count.map_or_else(|| self.plan_first_split(growth, &seen, true), |_| Ok(None));
             let Some(planned) = planned.map_err(|it| format!("{} {}", it.what, it.remedy))? else {
-                self.store_growth(growth, None).await?;
+                self.store_growth(growth, event).await?;
                 return Ok(match count {
                     None => format!(
                         "{AUTO_ENABLED}; it stays in one until more would add memory that it needs"
@@ -617,7 +671,19 @@ impl ShardManager {
             Some(count) => self.set_count(&mut map, &seen, count)?,
             None => enable_auto(&mut map, &seen)?,
         };
-        self.commit_map(map).await.map(|()| done)
+        self.commit_map(map, event).await.map(|()| done)
+    }
+
+    /// Starts the first split, if it is still due and takes nothing away.
+    pub(super) async fn split_first(&self, databases: ShardedDatabases) -> Result<String, String> {
+        let _idle = self.lock_operations().await.map_err(Failure::into_text)?;
+        let _guard = self.map_lock.lock().await;
+        let (_, seen) = self.survey_for_change(true).await?;
+        let planned = self.plan_first_split(Growth { databases, ..self.growth() }, &seen, false);
+        let mut map = planned.map_err(|it| it.what)?.ok_or("it is no longer needed")?;
+        self.add_initial_groups(&mut map, &seen).await;
+        let done = enable_auto(&mut map, &seen)?;
+        self.commit_map(map, &PendingEvent::default()).await.map(|()| done)
     }
 
     fn set_replicas(&self, map: &mut ShardMap, count: u16) -> Result<String, String> {
@@ -759,6 +825,7 @@ mod tests {
             AdminCommand::resharding(None),
             AdminCommand::Shards(None, [1, 15].into_iter().collect()),
             AdminCommand::ShardDatabase(2),
+            AdminCommand::UnshardDatabase(0),
             AdminCommand::AddGroup(
                 1,
                 [&b"a b"[..], b"c*"].map(|it| KeyPattern::new(it).unwrap()).into(),

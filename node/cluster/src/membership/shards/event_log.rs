@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use cairn_engine::ENGINE_V6;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::event::Event;
+use cairn_protocol::event::{Event, sign};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_replica::batch::Batch;
 use cairn_store::Db;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::ShardManager;
 use crate::routing::ShardRoute;
@@ -18,7 +19,53 @@ use crate::routing::multi_shard::Fanout;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The event of a client's command. The write that makes the change is signed with it, so that both
+/// are in one log entry.
+#[derive(Debug, Default)]
+pub struct PendingEvent(Mutex<Option<Event>>);
+
+impl PendingEvent {
+    /// Holds `event`, if there is one.
+    pub fn new(event: Option<Event>) -> PendingEvent {
+        PendingEvent(Mutex::new(event))
+    }
+
+    /// Adds a write to the first shard, which records the event if it changes anything.
+    pub fn push_signed(&self, batch: &mut Batch, command: CommandId, db: u64, words: &[&[u8]]) {
+        let mut push = |argv: Argv<'_>| batch.push_write(command.spec(), db, argv, false);
+        match self.encoded() {
+            Some(event) => sign(Argv::from(words), &event, push),
+            None => push(Argv::from(words)),
+        }
+    }
+
+    /// Whether the event has yet to be recorded.
+    pub fn is_pending(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// Removes the event, once a signed write has recorded it.
+    pub fn take(&self) -> Option<Event> {
+        self.0.lock().take()
+    }
+
+    pub(super) fn encoded(&self) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.0.lock().as_ref().map(|event| event.encode(&mut bytes)).map(|()| bytes)
+    }
+}
+
 impl ShardManager {
+    /// Records the event of a command that has succeeded without a signed write.
+    pub async fn record_unsigned(&self, pending: &PendingEvent) {
+        if let Some(event) = pending.take()
+            && let Err(why) = self.record_event(&event).await
+        {
+            let (user, command) = (event.user.escape_ascii(), event.detail.escape_ascii());
+            tracing::warn!("the event log may lack '{command}' of user '{user}': {why}");
+        }
+    }
+
     /// Returns the events from `since_ms` on, in no particular order.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::operation::Failure;
 use super::plan::ClusterView;
-use super::{ShardManager, reshard};
+use super::{PendingEvent, ShardManager, reshard};
 use crate::routing::ShardRoute;
 use crate::routing::key_usage::Proposal;
 use crate::routing::multi_shard::{Fanout, ShardReply, integer_in};
@@ -101,7 +101,8 @@ impl ShardManager {
             let is_due =
                 |it: &Proposal| map.sharded().contains(it.db) && !rejected.contains_key(it);
             let Some(proposal) = open.find(is_due) else { continue };
-            let learned = self.change_groups(GroupChange::Learn(&proposal)).await;
+            let learned =
+                self.change_groups(GroupChange::Learn(&proposal), &PendingEvent::default()).await;
             match learned {
                 Ok(done) => tracing::info!("{done}"),
                 Err(why) => {
@@ -129,7 +130,8 @@ impl ShardManager {
         for group in map.groups().all().iter().filter(|group| group.is_learned) {
             if seen.bytes(map.owner(group.units().first).shard) > max_bytes
                 && self.group_bytes(map, group).await.is_ok_and(|bytes| bytes > max_bytes)
-                && let Ok(done) = self.change_groups(GroupChange::Dissolve(group)).await
+                && let Ok(done) =
+                    self.change_groups(GroupChange::Dissolve(group), &PendingEvent::default()).await
             {
                 tracing::warn!("{done}, since they exceed {}", human_bytes(max_bytes));
                 return true;
@@ -147,7 +149,11 @@ impl ShardManager {
     }
 
     /// Commits a change of the groups, as the coordinator. Returns a one-line result.
-    pub(super) async fn change_groups(&self, change: GroupChange<'_>) -> Result<String, String> {
+    pub(super) async fn change_groups(
+        &self,
+        change: GroupChange<'_>,
+        event: &PendingEvent,
+    ) -> Result<String, String> {
         // No snapshot may be taken between the check for one and the commit.
         let _idle = self.lock_operations().await.map_err(Failure::into_text)?;
         let _guard = self.map_lock.lock().await;
@@ -164,6 +170,7 @@ impl ShardManager {
                     .retain(|it| it.0 != db || !patterns.iter().any(|new| new.overlaps(&it.1)));
                 self.add_group(&mut map, &seen, (db, patterns), false).await?
             }
+            GroupChange::Gather(db) => self.gather_database(&mut map, &seen, db)?,
             GroupChange::Dissolve(group) if map.groups().all().contains(group) => {
                 spreading(&map.remove_group(group.db(), &group.patterns[0])?)
             }
@@ -175,7 +182,7 @@ impl ShardManager {
                 spreading(&patterns)
             }
         };
-        self.commit_map(map).await.map(|()| done)
+        self.commit_map(map, event).await.map(|()| done)
     }
 
     async fn learn_group(
@@ -286,7 +293,8 @@ impl ShardManager {
                 "state": "proposed",
             })
         });
-        map.groups().all().iter().map(describe).chain(proposed).collect()
+        let groups = map.groups().all().iter().filter(|group| !group.is_total());
+        groups.map(describe).chain(proposed).collect()
     }
 }
 
@@ -297,6 +305,8 @@ pub(super) enum GroupChange<'a> {
     /// An operator removes the group that has this pattern.
     Remove(u64, &'a KeyPattern),
     Learn(&'a Proposal),
+    /// Gathers all keys of this database, which then becomes whole.
+    Gather(u64),
     /// Removes a group that has grown too large. It may be learned again once it is small.
     Dissolve(&'a KeyGroup),
 }

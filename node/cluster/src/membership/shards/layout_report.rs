@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use cairn_replica::replica::GroupMember;
 use serde_json::{Value, json};
 
 use super::ShardManager;
-use super::advice::large_databases;
+use super::advice::large_whole_databases;
 use super::node_status::slots_in;
 use super::plan::is_resharding;
 use super::progress::remaining_bytes;
@@ -58,7 +59,7 @@ impl ShardManager {
         layout["safe_to_stop"] = why_unsafe.is_none().into();
         layout["why_unsafe_to_stop"] = why_unsafe.into();
         layout["is_rebuilding"] = groups.iter().any(|group| group.is_rebuilding).into();
-        layout["cross_slot_commands"] = json!(self.cross_slot_commands());
+        layout["cross_slot_commands"] = json!(self.reported_cross_slot_commands());
         let advice = self.advice().into_iter();
         layout["advice"] = advice
             .map(|it| json!({"what": it.what, "remedy": it.remedy, "is_blocking": it.is_blocking}))
@@ -87,10 +88,11 @@ impl ShardManager {
             "revision": map.revision,
             "replicas": map.replicas,
             "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
-            "is_moving": is_resharding(&map) || self.is_first_split_due(&seen),
+            "is_moving": is_resharding(&map) || map.gathered_database().is_some() || self.is_growth_due(&map, &seen) || !map.shards.is_empty() && self.has_newcomers(),
             "is_auto": self.is_auto(&map),
             "sharded_databases": map.sharded().others().collect::<Vec<_>>(),
-            "large_databases": large_databases(&map, &seen),
+            "whole_databases": Vec::from_iter((0..CLASSIC).filter(|db| map.shards.is_empty() || !map.sharded().contains(*db))),
+            "large_databases": large_whole_databases(&map, &seen),
             "key_group_revision": map.groups().revision(),
             "key_groups": self.group_report(&map),
             "remaining_bytes": remaining_bytes,
@@ -163,7 +165,7 @@ impl ShardManager {
 /// The slots and databases assigned to a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AssignedUnits {
-    /// Inclusive slot ranges of database 0.
+    /// Inclusive slot ranges.
     slots: Vec<[u16; 2]>,
     /// Whole databases.
     databases: Vec<u64>,
@@ -198,9 +200,8 @@ fn units_of(map: &ShardMap) -> BTreeMap<ShardId, AssignedUnits> {
             (Some(first), Some(last), _) => units.slots.push([*first, *last]),
             _ => {}
         }
-        let databases =
-            owned.run.units().map(|unit| unit.db()).filter(|db| !map.sharded().contains(*db));
-        units.databases.extend(databases);
+        let whole = owned.run.units().filter(|unit| map.sharded().is_whole(*unit));
+        units.databases.extend(whole.map(|unit| unit.db()));
     }
     shards
 }

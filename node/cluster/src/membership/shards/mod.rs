@@ -36,6 +36,7 @@ pub mod node_status;
 mod operation;
 mod plan;
 mod progress;
+mod quotas;
 mod reshard;
 mod safe_to_stop;
 mod topology;
@@ -57,7 +58,7 @@ use cairn_replica::recovery::Member;
 use cairn_replica::replica::node_memory::SharedLedger;
 use cairn_replica::replica::{Replica, ReplicaConfig};
 use cairn_transport::SharedTransport;
-use futures_util::future::{BoxFuture, join, select};
+use futures_util::future::{BoxFuture, join, join3, select};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -68,10 +69,12 @@ pub use advice::Advice;
 pub use backup::{ShardBackup, ShardedBackup};
 pub use continuous_backup::{BackupStatus, messages as backup_messages};
 pub use coordinator::{ADMIN_TIMEOUT, AdminCommand};
+pub use event_log::PendingEvent;
 pub use layout_report::UnhealthyShards;
 pub use local_replicas::ReplicaHost;
 use node_status::{NodeStatus, NodeStatuses};
 pub use operation::FUNCTIONS_CHANGED;
+pub use plan::shard_count;
 
 /// Builds the configuration of a replica of any shard but the first. The argument is true for the
 /// group's initial member.
@@ -342,10 +345,14 @@ impl ShardManager {
 
     /// Runs all shard management tasks. Never returns.
     pub async fn run(&self) {
-        let groups = join(self.reconcile_groups(), self.share_memory());
+        let groups = join3(self.reconcile_groups(), self.share_memory(), self.share_quotas());
         let coordinating = join(
             join(self.run_coordinator(), self.resume_operations()),
-            join(self.advise_sharding(), self.learn_key_groups()),
+            join3(
+                self.advise_sharding(),
+                self.learn_key_groups(),
+                self.store_cross_slot_commands(),
+            ),
         );
         join(join(self.reconcile_replicas(), self.poll_statuses()), join(groups, coordinating))
             .await;

@@ -325,7 +325,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         bytes: store.content_bytes(),
         database_bytes: (0..Db::CLASSIC).map(|db| view.bytes_with_derived(Db(db))).collect(),
         whole_databases: (0..Db::CLASSIC)
-            .filter(|db| is_shardable(&view, Db(*db)).is_ok_and(|it| !it))
+            .filter(|db| is_shardable(store, Db(*db)).is_ok_and(|it| !it))
             .collect(),
         largest_named_bytes: engine.largest_family_bytes(),
         rollback_bytes: snapshots
@@ -354,9 +354,9 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     }
 }
 
-/// Counts the hash slots of database 0 in a unit range.
+/// Counts the base units in a range that are hash slots.
 pub(super) fn slots_in(run: UnitRange) -> u64 {
-    run.overlap(ShardedDatabases::default().units_of(0)).into()
+    run.overlap(UnitRange::SLOTS).into()
 }
 
 /// The latest status of each node, including this one, with the time of the request.
@@ -371,6 +371,11 @@ impl NodeStatuses {
     /// Returns all reports with their request times.
     pub fn all(&self) -> BTreeMap<NodeId, (Instant, NodeStatus)> {
         self.nodes.lock().clone()
+    }
+
+    /// Concatenates a part of each report.
+    pub fn collect<T>(&self, part: impl Fn(&NodeStatus) -> Vec<T>) -> Vec<T> {
+        self.nodes.lock().values().flat_map(|(_, status)| part(status)).collect()
     }
 
     /// Applies `part` to a node's latest report and its request time.

@@ -23,6 +23,8 @@ pub(super) struct ClusterView {
     pub led: BTreeMap<ShardId, ShardStatus>,
     /// See [`ClusterState::small_shard_bytes`].
     pub granularity_bytes: u64,
+    /// The number of nodes that are waiting to join. Only the coordinator knows of them.
+    pub joining: usize,
 }
 
 impl ClusterView {
@@ -133,7 +135,7 @@ pub(super) fn is_resharding(map: &ShardMap) -> bool {
 }
 
 /// The number of data shards once resharding is complete.
-pub(super) fn shard_count(map: &ShardMap) -> usize {
+pub fn shard_count(map: &ShardMap) -> usize {
     let owners = map.slot_counts().into_keys().filter(|shard| *shard != ShardId::FIRST);
     owners.count() + map.new_shards().len()
 }

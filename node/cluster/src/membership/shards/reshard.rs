@@ -195,6 +195,7 @@ fn fits(map: &ShardMap, seen: &ClusterView) -> bool {
         let bytes = match owned.run.first.db() as usize {
             // The estimate for the source's slots includes its key groups.
             _ if owned.run.first.is_grouped() => 0,
+            0 if map.sharded().is_whole(owned.run.first) => led.bytes,
             0 => led.bytes.saturating_mul(owned.run.count().into()) / led.slots.max(1),
             // These follow the slots of database 0, whose estimate includes them.
             db if map.sharded().contains(db as u64) => 0,

@@ -7,8 +7,8 @@ use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{CommandId, Flags, Spec};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::number::{parse_i64, parse_u64};
-use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::resp::{Argv, Limits, Proto, Value, ValueDecoder, Writer};
 use cairn_protocol::slot::SLOTS;
 use cairn_protocol::slot_map::Unit;
 use cairn_replica::batch::error_code;
@@ -46,6 +46,7 @@ impl Fanout<'_> {
             Merge::Cursor => self.scan(spec, argv).await,
             Merge::Any => self.random_key(spec, argv).await,
             _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
+            Merge::Catalogue if spec.id == CommandId::DbInfo => self.describe_database(argv).await,
             Merge::Catalogue => self.look_up(spec, argv).await,
             _ => {
                 let routes = self.shards.table().routes_of(self.db).cloned().collect();
@@ -73,8 +74,14 @@ impl Fanout<'_> {
             let (mut again, over): (Vec<_>, Vec<_>) =
                 replies.into_iter().zip(parts).partition(needs_retry);
             (replies, parts) = over.into_iter().unzip();
-            // A retired shard has nothing to add to the replies of the others.
-            again.retain(|(_, part)| replies.is_empty() || !part.route.locator().is_retired());
+            // A retired shard has nothing to add to the replies of the others, and neither has one
+            // whose database has become whole elsewhere.
+            let has_left = |route: &ShardRoute| {
+                matches!(merge, Merge::Sum | Merge::Concat)
+                    && !self.shards.table().map.shards_of(self.db).contains(&route.shard())
+                    || route.locator().is_retired()
+            };
+            again.retain(|(_, part)| replies.is_empty() || !has_left(&part.route));
             if again.is_empty() {
                 break;
             }
@@ -126,6 +133,9 @@ impl Fanout<'_> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         loop {
             let table = self.shards.table();
+            if !is_list && !table.map.sharded().contains(self.db) {
+                unit = Unit::of_family(self.db);
+            }
             let route = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
             let answered = if !is_list && table.map.groups().has_any(self.db) {
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -185,47 +195,68 @@ impl Fanout<'_> {
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<MergedReply, UnknownOutcome> {
-        let routes =
-            self.select_shards(spec, self.shards.table().routes_of(self.db).cloned().collect());
-        let sized =
-            routes.iter().map(|route| CommandPart::of(route, &[b"DBSIZE".to_vec()])).collect();
-        let sizes = match self.ask_until_unblocked(CommandId::DbSize.spec(), sized).await? {
-            Some(replies) => replies,
-            None => return Ok(MergedReply::Refused(WireError::TryAgain)),
-        };
-        let sizes: Vec<u64> =
-            sizes.iter().map(|reply| parse_u64(reply[1..].trim_ascii_end()).unwrap_or(0)).collect();
-        let mut rank = entropy::random_u64() % sizes.iter().sum::<u64>().max(1);
-        let drawn = sizes.iter().position(|size| match rank.checked_sub(*size) {
-            Some(left) => {
-                rank = left;
-                false
-            }
-            None => true,
-        });
-        let Some(route) = routes.get(drawn.unwrap_or(0)) else { return Err(UnknownOutcome) };
-        let drawn = self
-            .ask_until_unblocked(spec, vec![CommandPart::of(route, &[argv[0].to_vec()])])
-            .await?;
-        let reply = drawn.and_then(|replies| replies.into_iter().next());
-        Ok(reply.map_or(MergedReply::Refused(WireError::TryAgain), MergedReply::One))
-    }
-
-    /// Retries while any shard is blocked. Returns `None` on timeout.
-    async fn ask_until_unblocked(
-        &self,
-        spec: &'static Spec,
-        parts: Vec<CommandPart>,
-    ) -> Result<Option<Vec<Vec<u8>>>, UnknownOutcome> {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         while start.elapsed() < MIGRATION_TIMEOUT {
-            let replies = self.ask_all(spec, &parts).await?;
-            if !replies.iter().any(|answered| answered.is_wrong_shard) {
-                return Ok(Some(replies.into_iter().map(|answered| answered.reply).collect()));
+            let routes = self.select_shards(spec, self.database_routes());
+            let part = |route, name: &[u8]| CommandPart::of(route, &[name.to_vec()]);
+            let sized = Vec::from_iter(routes.iter().map(|route| part(route, b"DBSIZE")));
+            let sizes = self.ask_all(CommandId::DbSize.spec(), &sized).await?;
+            if !sizes.iter().any(|size| size.is_wrong_shard) {
+                let size = |it: &ShardReply| parse_u64(it.reply[1..].trim_ascii_end()).unwrap_or(0);
+                let mut rank = entropy::random_u64() % sizes.iter().map(size).sum::<u64>().max(1);
+                let drawn = sizes
+                    .iter()
+                    .position(|it| rank.checked_sub(size(it)).map(|left| rank = left).is_none());
+                let route = routes.get(drawn.unwrap_or(0)).ok_or(UnknownOutcome)?;
+                let key = self.ask_all(spec, &[part(route, &argv[0])]).await?.pop();
+                if let Some(key) = key.filter(|key| !key.is_wrong_shard) {
+                    return Ok(MergedReply::One(key.reply));
+                }
             }
             backoff.wait().await;
         }
-        Ok(None)
+        Ok(MergedReply::Refused(WireError::TryAgain))
+    }
+
+    /// CAIRN.DB INFO of a sharded database: its settings, and the sums of the shards' sizes.
+    async fn describe_database(&self, argv: Argv<'_>) -> Result<MergedReply, UnknownOutcome> {
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            if let Some(reply) = self.try_to_describe(argv).await? {
+                return Ok(reply);
+            }
+            backoff.wait().await;
+        }
+        Ok(MergedReply::Refused(WireError::TryAgain))
+    }
+
+    /// Returns `None` if a shard is blocked.
+    async fn try_to_describe(&self, argv: Argv<'_>) -> Result<Option<MergedReply>, UnknownOutcome> {
+        let (spec, fanout) = (CommandId::DbInfo.spec(), Fanout { proto: Proto::Resp3, ..*self });
+        let decode = |reply: &[u8]| ValueDecoder::new(Limits::AUTHENTICATED).decode(reply).ok()?.1;
+        let described = fanout.look_up(spec, argv).await?;
+        let MergedReply::One(reply) = &described else { return Ok(Some(described)) };
+        let Some(Value::Map(mut fields)) = decode(reply) else { return Ok(Some(described)) };
+        let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let parts = self.database_routes().into_iter().map(|it| CommandPart::of(&it, &words));
+        let mut all = Vec::new();
+        for part in fanout.ask_all(spec, &Vec::from_iter(parts)).await? {
+            match decode(&part.reply) {
+                Some(Value::Map(fields)) => all.extend(fields),
+                _ if part.is_wrong_shard => return Ok(None),
+                _ => return Ok(Some(MergedReply::One(part.reply))),
+            }
+        }
+        for (name, value) in &mut fields {
+            if matches!(name.as_bytes(), Some(b"keys" | b"bytes" | b"family-bytes")) {
+                let sizes = all.iter().filter(|(other, _)| other == name);
+                let size = |(_, it): &(_, Value)| if let Value::Int(size) = it { *size } else { 0 };
+                *value = Value::Int(sizes.map(size).sum());
+            }
+        }
+        let mut reply = Vec::new();
+        Value::Map(fields).encode(&mut Writer::new(&mut reply, self.proto));
+        Ok(Some(MergedReply::One(reply)))
     }
 }
 

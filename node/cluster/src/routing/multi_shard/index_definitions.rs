@@ -17,8 +17,8 @@ use super::{CommandPart, Fanout, MIGRATION_TIMEOUT, MergedReply, ShardReply};
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Fanout<'_> {
-    /// Changes the indexes of a database that is on one shard. Returns `None`, having changed nothing,
-    /// if it is divided by slot.
+    /// Changes the indexes or settings of a database that is on one shard. Returns `None`, having
+    /// changed nothing, if it is divided by slot.
     ///
     /// # Errors
     /// The outcome is unknown.

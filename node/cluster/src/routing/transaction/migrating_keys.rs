@@ -20,9 +20,9 @@ const DELAY_FACTOR: u128 = 4;
 const DELAY_MS_MIN: u128 = 50;
 const DELAY_MS_MAX: u128 = 5000;
 
-/// Adds a read that only the owner of `unit` answers.
-pub(super) fn push_probe(batch: &mut Batch, unit: Unit) {
-    if unit.is_grouped() {
+/// Adds a read that only the owner of `unit` answers. The previous release needs one of its keys.
+pub(super) fn push_probe(batch: &mut Batch, unit: Unit, is_upgraded: bool) {
+    if is_upgraded {
         let words = [&b"_slots"[..], &cairn_engine::encode_unit(unit)];
         return batch.push_read(
             CommandId::InternalSlots.spec(),
@@ -31,7 +31,7 @@ pub(super) fn push_probe(batch: &mut Batch, unit: Unit) {
             false,
         );
     }
-    let key = unit.slots().next().map(tag_of).unwrap_or_default();
+    let key = unit.as_slot().map(tag_of).unwrap_or_default();
     let words = [&b"_version"[..], &key];
     batch.push_read(CommandId::InternalVersion.spec(), unit.db(), Argv::from(&words), false);
 }
@@ -44,7 +44,9 @@ impl Fanout<'_> {
             asked.entry(table.holder(*unit)).or_default().push(*unit);
         }
         let probes = asked.iter().map(|(shard, units)| async move {
-            let fill = |batch: &mut Batch| units.iter().for_each(|unit| push_probe(batch, *unit));
+            let fill = |batch: &mut Batch| {
+                units.iter().for_each(|unit| push_probe(batch, *unit, plan.is_upgraded))
+            };
             let is_absent = match table.route(*shard) {
                 Some(route) => {
                     self.ask_for_each(route, fill).await.ok()?.each().map(|it| it.1).collect()

@@ -82,8 +82,10 @@ impl Fanout<'_> {
             let part = &plan.parts[at];
             // Hold no locks during an election or outage.
             let at_leader = Fanout { allows_stale: false, ..*self };
-            let probed =
-                Box::pin(at_leader.ask(&part.route, |batch| push_probe(batch, part.unit))).await?;
+            let probed = Box::pin(
+                at_leader.ask(&part.route, |batch| push_probe(batch, part.unit, plan.is_upgraded)),
+            )
+            .await?;
             if !probed.is_wrong_shard && probed.reply.starts_with(b"-") {
                 return Err(Failure::Rejected(probed.reply));
             }

@@ -3,7 +3,7 @@
 //! Each tenant is one party, and all other data forms another. The largest party is evicted from,
 //! so large ones converge to equal shares and smaller ones lose nothing. A tenant's own policy
 //! determines which of its keys are evictable. A tenant that evicts nothing may not outgrow the
-//! party that would be evicted in its place. A [protected family](protected_families) belongs to no
+//! party that would be evicted in its place. A [protected family](is_protected) belongs to no
 //! party.
 
 use cairn_protocol::database;
@@ -14,7 +14,7 @@ use super::selection::{EvictionScope, KEYS_MAX};
 use super::{EvictingKeys, Eviction, Victims};
 use crate::entry::engine::Engine;
 use crate::keyspace::eviction_policy::EvictionPolicy;
-use crate::keyspace::protected_families::{self, is_protected};
+use crate::keyspace::policies::{is_protected, protected_families};
 use crate::keyspace::tenants::{TenantSize, TenantTracker, rules_of_all};
 
 /// Maximum tenants considered per selection.
@@ -123,7 +123,7 @@ impl Engine {
             None => {
                 (notes.sizes, notes.sum, notes.evictable) = Default::default();
                 let view = self.store.view();
-                rules_of_all(&view)?.into_keys().chain(protected_families::all(&view)?).collect()
+                rules_of_all(&view)?.into_keys().chain(protected_families(&view)?).collect()
             }
         };
         for db in resized {

@@ -18,7 +18,7 @@ use crate::base::expiry::has_passed;
 use crate::base::seeded_rng::SeededRng;
 use crate::entry::engine::Engine;
 use crate::keyspace::eviction_policy::EvictionPolicy;
-use crate::keyspace::protected_families::is_protected;
+use crate::keyspace::policies::is_protected;
 use crate::observe::recency::{QueuedVictim, db_scoped_hash};
 
 /// Maximum number of victims per selection. This many take a few milliseconds.

@@ -8,9 +8,8 @@ use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::database_names::owner_name;
 use crate::keyspace::database_rules::check_exists;
-use crate::keyspace::eviction_policy::EvictionPolicy;
 use crate::keyspace::key_counts::KeyCounts;
-use crate::keyspace::protected_families::PROTECTED_POLICY;
+use crate::keyspace::policies::Policy;
 use crate::keyspace::tenants::quota_usage_bytes;
 
 /// Writes the start of the map that describes a database. The caller adds `more` fields.
@@ -73,11 +72,12 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     let (view, db) = (&cx.view, cx.db);
     let (info, family) = (view.db_info(db)?.unwrap_or_default(), view.with_same_owner(db)?);
     let rules = view.db_info(db.family())?.unwrap_or_default().rules;
+    let policy = Policy::of(view, db)?;
     let is_tenant = db.belongs_to_tenant() && db.member() == 0;
     let named = if is_tenant { view.named_databases(db)? } else { Vec::new() };
     // Only protected families, and tenants with named databases, get another field.
     let extra = match view.owner(db)? {
-        _ if rules.policy == PROTECTED_POLICY => Some(("protected", 1)),
+        _ if policy.is_protected() => Some(("protected", 1)),
         owner if owner.member() > 0 => Some(("owner", owner.0)),
         _ if named.is_empty() => None,
         _ => Some(("named-keys", named.iter().map(|(db, _)| view.len(*db)).sum())),
@@ -86,9 +86,9 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     describe_use(&info, w);
     field(w, "origin", if info.role == Role::Plain { db } else { db.relative(info.origin) }.0);
     field(w, "family-bytes", quota_usage_bytes(view, db)?);
-    field(w, "maxmemory", rules.limit_bytes);
+    field(w, "maxmemory", policy.limit_bytes);
     w.bulk(b"policy");
-    w.bulk(EvictionPolicy::of_number(rules.policy).name().as_bytes());
+    w.bulk(policy.eviction().name().as_bytes());
     field(w, "keep", rules.keep.into());
     w.bulk(b"branches-max");
     w.int(i64::from(rules.branches_below) - 1);

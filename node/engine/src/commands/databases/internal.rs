@@ -12,6 +12,8 @@ use cairn_store::{Db, DbInfo, Role, Rules, Schedule};
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 use crate::keyspace::database_rules::db_expiry_ms;
+use crate::keyspace::policies::Policy;
+use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::snapshot_and_branch_ids::MemberNumbers;
 
 /// An internal change to one database.
@@ -39,6 +41,12 @@ pub enum DatabaseChange {
         /// The family's replaced-bytes counter at the time of measurement.
         at: u64,
     },
+    /// Sets a sharded database's policy, on a shard that receives its first keys.
+    SetPolicy(Policy),
+    /// Sets [`remote_bytes`](crate::remote_bytes).
+    SetRemoteBytes(u64),
+    /// Sets the default for a pattern. Not specific to one database.
+    SetDefault(Vec<u8>, Policy),
 }
 
 impl DatabaseChange {
@@ -52,6 +60,11 @@ impl DatabaseChange {
             DatabaseChange::ImportCounters(rows) => (vec![6], rows),
             DatabaseChange::MaintainHome => (vec![7], b""),
             DatabaseChange::HistoryMeasured { bytes, at } => (vec![8, *bytes, *at], b""),
+            DatabaseChange::SetPolicy(it) => (vec![9, it.limit_bytes, it.number.into()], b""),
+            DatabaseChange::SetRemoteBytes(bytes) => (vec![10, *bytes], b""),
+            DatabaseChange::SetDefault(pattern, it) => {
+                (vec![11, it.limit_bytes, it.number.into()], pattern)
+            }
             DatabaseChange::SetMetadata(info) => {
                 let DbInfo {
                     role, origin, created_ms, used_ms, inherited_bytes, next_member, ..
@@ -113,6 +126,14 @@ impl DatabaseChange {
             [6] => DatabaseChange::ImportCounters(argv.get(2)?.to_vec()),
             [7] => DatabaseChange::MaintainHome,
             [8, bytes, at] => DatabaseChange::HistoryMeasured { bytes, at },
+            [9, limit_bytes, number] => {
+                DatabaseChange::SetPolicy(Policy { limit_bytes, number: number.try_into().ok()? })
+            }
+            [10, bytes] => DatabaseChange::SetRemoteBytes(bytes),
+            [11, limit_bytes, number] => DatabaseChange::SetDefault(
+                argv.get(2)?.to_vec(),
+                Policy { limit_bytes, number: number.try_into().ok()? },
+            ),
             _ => return None,
         })
     }
@@ -131,6 +152,20 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
         DatabaseChange::Delete if db.member() == 0 => cx.delete_db(db)?,
         DatabaseChange::Delete => cx.delete_single_db(db)?,
+        DatabaseChange::SetPolicy(policy) => cx.set_policy(db, policy)?,
+        DatabaseChange::SetRemoteBytes(bytes) if cx.units.sharded().contains(db.0) => {
+            cx.store.set_remote_bytes(db, bytes)?;
+            cx.admission.reset_headroom();
+        }
+        DatabaseChange::SetRemoteBytes(_) => {}
+        DatabaseChange::SetDefault(pattern, policy) => {
+            // Once there is a map, only a cluster operation reaches all shards.
+            let is_fenced = cx.op.is_some_and(|op| op.fence().is_some());
+            if !is_fenced && read_shard_map(&cx.store.view()).is_some() {
+                return Err(WireError::WrongShard.into());
+            }
+            cx.set_default(&pattern, policy)?
+        }
         DatabaseChange::ImportCounters(rows) => {
             import_member_numbers(cx, &MemberNumbers::decode(&rows))?
         }

@@ -12,7 +12,7 @@ mod merge_bases;
 mod merge_indexes;
 mod merge_units;
 pub(crate) mod names;
-mod settings;
+pub(crate) mod settings;
 mod snapshot_schedule;
 mod snapshots_and_branches;
 mod tenant_names;

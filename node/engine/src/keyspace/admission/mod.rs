@@ -28,6 +28,7 @@ use cairn_protocol::transaction::TransactionId;
 use cairn_store::{Db, Store, StoreError, View};
 
 use crate::keyspace::eviction_policy::EvictionPolicy;
+use crate::keyspace::policies::{Policy, remote_bytes};
 use crate::keyspace::tenants::{self, TenantTracker};
 
 /// The margin is the limit divided by this, clamped to the bounds below. The pool keeps more than
@@ -82,8 +83,8 @@ impl MemoryGauge {
             policy => !policy.is_volatile() || view.expires(db) > 0,
         };
         let kept_bytes = tenants::presumed_bytes(&view.history(db)?, limit_bytes);
-        let gauge =
-            MemoryGauge::new(store, limit_bytes, view.live_bytes(db)?.saturating_add(kept_bytes));
+        let live_bytes = view.live_bytes(db)?.saturating_add(remote_bytes(&view, db));
+        let gauge = MemoryGauge::new(store, limit_bytes, live_bytes.saturating_add(kept_bytes));
         let lag_bytes = if db.belongs_to_tenant() { TENANT_LAG_BYTES } else { LAG_BYTES };
         let keeps_up = gauge.held_bytes.saturating_sub(lag_bytes) / 2 <= limit_bytes;
         let evicts = evicts
@@ -257,6 +258,6 @@ pub(crate) fn limit_of(
     view: &View<'_>,
     db: Db,
 ) -> Result<Option<(u64, EvictionPolicy)>, StoreError> {
-    let rules = view.db_info(db.family())?.map(|info| info.rules).filter(|it| it.limit_bytes > 0);
-    Ok(rules.map(|rules| (rules.limit_bytes, EvictionPolicy::of_number(rules.policy))))
+    let policy = Policy::of(view, db)?;
+    Ok((policy.limit_bytes > 0).then(|| (policy.limit_bytes, policy.eviction())))
 }

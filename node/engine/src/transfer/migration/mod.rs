@@ -36,7 +36,7 @@ pub fn encode_changes(
     let sharded = units.sharded();
     for unit in run.units().filter(|unit| units.may_have_keys(*unit)) {
         let (db, mut before) = (Db(unit.db()), before);
-        if !unit.is_slot() {
+        if sharded.is_whole(unit) {
             if is_sent_with_family(view, before, db, sharded).map_err(|error| error.to_string())? {
                 continue;
             }
@@ -93,7 +93,7 @@ fn encode_unit(
     }
     let has_groups = units.groups().has_any(db.0);
     let is_other = |name: &[u8]| units.unit_of(db, name) != unit;
-    let read = unit.slots().try_for_each(|slot| {
+    let read = units.sharded().slots_of(unit).try_for_each(|slot| {
         view.changes_in_slot(before, db, slot, &mut |change| {
             let pushed = match change {
                 Change::Put(record) if has_groups && is_other(&record.key()?) => Ok(()),

@@ -29,11 +29,12 @@ use cairn_store::StoreError;
 
 use super::caller::Caller;
 use super::cluster_redirects::{asks_for_slots, await_leaders};
-use super::command_events::record_change;
+use super::command_events::{event_of, finish_event};
 use super::command_stats::{note_call, note_failure};
 use super::interrupt::sleep_unless_interrupted;
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;
+use super::shared_definitions::run_defaults;
 use super::thread::Thread;
 use super::{Connection, Disconnected, Requests};
 use crate::clients::planned_failover;
@@ -115,7 +116,7 @@ impl Connection {
             from = 0;
         }
         let Connection { caller, routes, socket, watch, .. } = self;
-        let shared = &caller.thread.shared;
+        let (shared, event) = (&caller.thread.shared, event_of(caller, spec, argv));
         let outcome = match after {
             FollowUp::Continue => Ok(()),
             FollowUp::Sleep(duration) => {
@@ -133,9 +134,11 @@ impl Connection {
                 };
                 answer_status(caller, scratch, removed.map(|()| "OK"))
             }
-            FollowUp::Admin(order) => {
-                answer_status(caller, scratch, shared.shard_manager.submit_admin(order).await)
-            }
+            FollowUp::Admin(order) => answer_status(
+                caller,
+                scratch,
+                shared.shard_manager.submit_admin_as(order, &event).await,
+            ),
             FollowUp::Layout => {
                 let layout = shared.shard_manager.layout().await.to_string();
                 caller.writer(&mut scratch.out).bulk(layout.as_bytes());
@@ -177,6 +180,13 @@ impl Connection {
                 .await;
                 Ok(())
             }
+            FollowUp::Defaults => {
+                match Box::pin(run_defaults(caller, spec, argv)).await {
+                    Ok(reply) => reply.encode(&mut caller.writer(&mut scratch.out)),
+                    Err(refusal) => caller.writer(&mut scratch.out).error(&refusal),
+                }
+                Ok(())
+            }
             FollowUp::Migrate(migration) => {
                 MigrateCommand::new(caller, routes, socket, watch).run(scratch, &migration).await
             }
@@ -185,11 +195,12 @@ impl Connection {
                 ArtifactCommands::new(caller, routes, socket).run(scratch, spec, argv).await
             }
             FollowUp::Tenant => {
-                Box::pin(TenantCommands::new(caller).run(spec, argv, &mut scratch.out)).await;
+                Box::pin(TenantCommands::signing(caller, &event).run(spec, argv, &mut scratch.out))
+                    .await;
                 Ok(())
             }
             FollowUp::Change(changes) => {
-                change_shared_settings(caller, socket, scratch, from, &changes).await;
+                change_shared_settings(caller, socket, scratch, from, (&changes, &event)).await;
                 Ok(())
             }
             FollowUp::OtherNodes(command) => {
@@ -209,7 +220,7 @@ impl Connection {
             remote_event_feeds::wait_until_ready(&caller.thread.shared).await;
         }
         note_failure(caller, spec, &scratch.out[from..]);
-        record_change(caller, spec, argv, &scratch.out[from..]);
+        finish_event(caller, &event, &scratch.out[from..]).await;
         // Use the updated reply mode, so that CLIENT REPLY ON gets a reply.
         if caller.session.is_silent() && !commands::answers_by_message(spec.id) {
             scratch.out.truncate(from);

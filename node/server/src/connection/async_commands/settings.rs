@@ -1,6 +1,7 @@
 //! Replicates the settings and users that CONFIG SET and ACL commands change.
 
 use cairn_cluster::background::eviction;
+use cairn_cluster::membership::shards::PendingEvent;
 use cairn_config::MIN_MEMORY_BYTES;
 use cairn_protocol::WireError;
 use futures_util::future::join_all;
@@ -22,9 +23,9 @@ pub(in crate::connection) async fn change_shared_settings(
     socket: &Socket,
     scratch: &mut Scratch,
     from: usize,
-    changes: &SharedSettings,
+    (changes, event): (&SharedSettings, &PendingEvent),
 ) {
-    let Some(outcome) = Box::pin(commit(caller, scratch, changes)).await.transpose() else {
+    let Some(outcome) = Box::pin(commit(caller, scratch, changes, event)).await.transpose() else {
         return;
     };
     scratch.out.truncate(from);
@@ -45,8 +46,9 @@ async fn commit(
     caller: &Caller,
     scratch: &mut Scratch,
     changes: &SharedSettings,
+    event: &PendingEvent,
 ) -> Result<Option<usize>, WireError> {
-    let (shared, tenants) = (&caller.thread.shared, TenantCommands::new(caller));
+    let (shared, tenants) = (&caller.thread.shared, TenantCommands::signing(caller, event));
     let (store, first) = (tenants.store(), shared.first_replica());
     let count = match &changes.users {
         Some(change) => store.apply(change).await?,

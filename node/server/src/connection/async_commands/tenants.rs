@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_acl::stored_users::{self, Rules};
 use cairn_acl::tenant::{Tenant, is_tenant};
 use cairn_acl::user::User;
+use cairn_cluster::membership::shards::PendingEvent;
 use cairn_config::NotifyFlags;
 use cairn_protocol::command::{Args, CommandId, Spec};
 use cairn_protocol::database::{self, CLASSIC};
@@ -52,11 +53,17 @@ type Reply = Result<Value, WireError>;
 #[derive(Clone, Copy)]
 pub(super) struct TenantCommands<'a> {
     caller: &'a Caller,
+    event: Option<&'a PendingEvent>,
 }
 
 impl<'a> TenantCommands<'a> {
     pub(super) fn new(caller: &'a Caller) -> Self {
-        TenantCommands { caller }
+        TenantCommands { caller, event: None }
+    }
+
+    /// Like [`Self::new`], for a command whose change records `event`.
+    pub(super) fn signing(caller: &'a Caller, event: &'a PendingEvent) -> Self {
+        TenantCommands { caller, event: Some(event) }
     }
 
     /// Executes a subcommand of CAIRN.TENANT, or the CONFIG SET of a tenant.
@@ -263,6 +270,7 @@ impl<'a> TenantCommands<'a> {
     /// Returns a [`UserStore`] that acts on this client's behalf.
     pub(in crate::connection) fn store(self) -> UserStore<'a> {
         UserStore::new(&self.caller.thread.shared, self.caller.multi_shard_executor())
+            .signing(self.event)
     }
 
     /// Catches up on users before failing a login, in case the user was just created on another

@@ -135,7 +135,7 @@ impl ShardManager {
             replica.wait_for_engine().await;
             // Keys that are about to migrate may exceed this node's memory.
             let table = self.shards.table();
-            let is_resharding = table.is_moving || table.map.shards_of(0).contains(&ShardId::FIRST);
+            let is_resharding = table.is_moving || table.map.has_units_on_first();
             self.memory.ledger().open(shard, is_resharding);
             replica.share_memory(&self.memory);
             self.memory.ledger().open(shard, is_syncing);

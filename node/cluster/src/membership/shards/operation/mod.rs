@@ -1,5 +1,5 @@
-//! Atomic cluster-wide operations: snapshots, rollbacks, flushes, sharding a database, and changes of
-//! functions and indexes.
+//! Atomic cluster-wide operations: snapshots, rollbacks, flushes, sharding a database or making it
+//! whole, and changes of functions, indexes and policies.
 //!
 //! The coordinator, which is the leader of the first shard, runs a two-phase commit and keeps its
 //! state in the shard map:
@@ -28,12 +28,11 @@ mod steps;
 use std::time::Duration;
 
 use cairn_engine::{check_create, check_rollback};
-use cairn_protocol::Cause;
-use cairn_protocol::command::CommandId;
 use cairn_protocol::fence::{Fence, FenceStep};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::{Action, Committed, Operation};
 use cairn_protocol::slot_map::{ShardMap, Unit};
+use cairn_protocol::{Cause, WireError};
 use futures_util::future::join_all;
 use tokio::sync::MutexGuard;
 
@@ -41,12 +40,14 @@ pub(super) use self::request::OperationRequest;
 pub use self::shared_write::FUNCTIONS_CHANGED;
 use cairn_raft::runtime::PausePoint;
 
-use super::ShardManager;
 use super::database_sharding::not_shardable;
 use super::plan::is_resharding;
+use super::{PendingEvent, ShardManager};
 
 /// Interval between checks for an interrupted operation.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// No key migrates during an operation, so a series of them leaves this much time between two.
+const MIGRATION_TURN: Duration = Duration::from_millis(50);
 /// How long a request waits for the operations ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -90,6 +91,7 @@ impl ShardManager {
             if !self.is_coordinator() {
                 continue;
             }
+            self.finish_gathering().await;
             let _running = self.operation_lock.lock().await;
             let Some(mut run) = Coordination::new(self) else { continue };
             if run.map.operation.is_none() {
@@ -115,17 +117,19 @@ impl ShardManager {
         }
     }
 
-    /// Divides a database by slot, as the coordinator. Errors have no code.
-    pub(super) async fn shard_database(
+    /// Shards a database or makes it whole, as the coordinator. Errors have no code.
+    pub(super) async fn change_database(
         &self,
         _running: &MutexGuard<'_, ()>,
-        db: u64,
+        action: Action,
+        event: &PendingEvent,
     ) -> Result<(), String> {
         let id = self.shards.first().replica().executor().seeds().next_seed().max(1);
         let done = async {
             let mut run = Coordination::new(self).ok_or(Failure::Deposed)?;
             run.resume().await?;
-            run.run(&OperationRequest::new(Action::ShardDatabase(db as u8), id)).await
+            run.event = Some(event);
+            run.run(&OperationRequest::new(action, id)).await
         };
         done.await.map_err(|failure| without_code(&failure.into_text()).to_owned())
     }
@@ -133,6 +137,9 @@ impl ShardManager {
     /// Runs a request as the coordinator.
     pub(super) async fn coordinate(&self, request: &OperationRequest) -> Result<(), Failure> {
         let _running = self.lock_operations().await?;
+        if self.shards.table().map.is_migrating() {
+            self.sleep(MIGRATION_TURN).await;
+        }
         let mut run = Coordination::new(self).ok_or(Failure::Deposed)?;
         let is_committed = request.is_committed(run.map.committed)?;
         if is_committed {
@@ -165,13 +172,15 @@ struct Coordination<'k> {
     map: ShardMap,
     /// The user who asked for the operation. A successor does not know it.
     user: Vec<u8>,
+    /// The event to record with the decision.
+    event: Option<&'k PendingEvent>,
 }
 
 impl<'k> Coordination<'k> {
     /// Returns `None` unless this node is the coordinator.
     fn new(manager: &'k ShardManager) -> Option<Coordination<'k>> {
         let map = manager.stored_map().filter(|_| manager.is_coordinator())?;
-        Some(Coordination { manager, map, user: Vec::new() })
+        Some(Coordination { manager, map, user: Vec::new(), event: None })
     }
 
     /// Returns the shards that own or are receiving keys, in ascending order. Other shards must not
@@ -195,8 +204,19 @@ impl<'k> Coordination<'k> {
         let action = &request.action;
         self.user.clone_from(&request.user);
         check_migration(&self.map, action)?;
-        if let Action::Write(op) = action {
-            self.manager.check_write(&self.shards(), &shared_write::decode(op)?).await?;
+        let write =
+            if let Action::Write(op) = action { Some(shared_write::decode(op)?) } else { None };
+        let db = match (action, &write) {
+            (Action::FlushDb(db), _) => Some(u64::from(*db)),
+            (_, Some(op)) if !shared_write::is_for_all_databases(op) => Some(op.db),
+            _ => None,
+        };
+        if db.is_some_and(|db| !self.map.sharded().contains(db)) {
+            // The sender's map predates the change that made the database whole.
+            return Err(WireError::WrongShard.text().into_owned().into());
+        }
+        if let Some(op) = &write {
+            self.manager.check_write(&self.shards(), op).await?;
         }
         self.record(State::Preparing, None).await?;
         if let Err(failure) = self.prepare(action).await {
@@ -270,7 +290,10 @@ impl<'k> Coordination<'k> {
         let execute = self.fence(FenceStep::Execute);
         let created = async {
             self.hold().await?;
-            all(shards.iter().map(|shard| manager.execute(*shard, &action, b"", execute))).await
+            all(shards
+                .iter()
+                .map(|shard| manager.execute(*shard, (&action, b""), self.map.groups(), execute)))
+            .await
         };
         let created = created.await;
         self.release(shards).await;
@@ -347,19 +370,21 @@ impl<'k> Coordination<'k> {
         let (manager, release) = (self.manager, self.fence(FenceStep::Release));
         let execute = self.fence(FenceStep::Execute);
         let (is_recovering, user) = (!self.map.recovering.is_empty(), &self.user);
+        let groups = self.map.groups();
         let part = |shard| async move {
-            match manager.execute(shard, action, user, execute).await {
+            match manager.execute(shard, (action, user), groups, execute).await {
                 // The replacement of a discarded shard has nothing to roll back.
                 Err(why) if is_recovering && Cause::of(&why) == Some(Cause::NoSnapshot) => {}
                 executed => executed?,
             }
             manager.release(shard, release).await
         };
-        // FUNCTION LIST reads the first shard, which is not blocked if it has no keys.
+        // FUNCTION LIST and CAIRN.DB DEFAULTS read the first shard, which is not blocked if it has no
+        // keys.
         let mut shards = self.shards();
-        let changes_functions = matches!(action, Action::Write(op)
-            if shared_write::decode(op)?.command == CommandId::InternalFunctions);
-        if changes_functions {
+        if let Action::Write(op) = action
+            && shared_write::is_for_all_databases(&shared_write::decode(op)?)
+        {
             shards.retain(|shard| *shard != ShardId::FIRST);
             part(ShardId::FIRST).await.map_err(|why| pending(action, why.into()))?;
         }
@@ -404,10 +429,15 @@ impl<'k> Coordination<'k> {
         if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {
             return Err(Failure::Deposed);
         }
-        if let State::Running(action @ Action::ShardDatabase(db)) = &state {
-            // Discarding a shard starts migrations even during an operation.
-            check_migration(&map, action)?;
-            map.shard_database((*db).into());
+        // Discarding a shard starts migrations even during an operation.
+        match &state {
+            State::Running(action @ Action::ShardDatabase(db)) => {
+                check_migration(&map, action).map(|()| map.shard_database((*db).into()))?
+            }
+            State::Running(action @ Action::UnshardDatabase(db)) => {
+                check_migration(&map, action).map(|()| map.make_whole((*db).into()))?
+            }
+            _ => {}
         }
         let revision = map.revision + 1;
         map.operation = match state {
@@ -419,7 +449,9 @@ impl<'k> Coordination<'k> {
             map.committed = Committed { revision, request };
         }
         if map.operation != self.map.operation {
-            manager.commit_map(map.clone()).await.map_err(|why| match Cause::of(&why) {
+            let none = PendingEvent::default();
+            let event = self.event.filter(|_| request.is_some()).unwrap_or(&none);
+            manager.commit_map(map.clone(), event).await.map_err(|why| match Cause::of(&why) {
                 Some(cause) if cause.is_out_of_space() => Failure::Error(why),
                 _ => Failure::Deposed,
             })?;
@@ -433,9 +465,15 @@ impl<'k> Coordination<'k> {
 /// Rejects an action that conflicts with a running or imminent migration. A snapshot would pin keys
 /// to their shards, and a database's slots are assigned like those of database 0.
 fn check_migration(map: &ShardMap, action: &Action) -> Result<(), Failure> {
-    let conflicts =
-        matches!(action, Action::Create(_) | Action::Rollback { .. } | Action::ShardDatabase(_));
-    match conflicts && is_resharding(map) {
+    let conflicts = match action {
+        Action::Create(_) => is_resharding(map) || map.gathered_database().is_some(),
+        Action::Rollback { .. } | Action::ShardDatabase(_) => is_resharding(map),
+        Action::UnshardDatabase(db) => {
+            is_resharding(map) || map.gathered_database() != Some((*db).into())
+        }
+        _ => false,
+    };
+    match conflicts {
         true => Err("TRYAGAIN keys are being migrated between shards".to_owned().into()),
         false => Ok(()),
     }
@@ -452,9 +490,7 @@ fn check(action: &Action, names: &[Vec<u8>]) -> Result<(), String> {
                 "ERR there are snapshots, which block key migration: drop them first".into()
             );
         }
-        Action::FlushDb(_) | Action::FlushAll | Action::ShardDatabase(_) | Action::Write(_) => {
-            Ok(())
-        }
+        _ => Ok(()),
     };
     checked.map_err(|error| error.text().into_owned())
 }

@@ -1,8 +1,8 @@
-//! [`Action::Write`](cairn_protocol::operation::Action::Write): a change of the functions or index
-//! definitions, of which every shard has a copy. It is checked before any client is blocked. Once it
+//! [`Action::Write`](cairn_protocol::operation::Action::Write): a change of the functions, indexes
+//! or policies, of which every shard has a copy. It is checked before any client is blocked. Once it
 //! is committed, no shard rejects it.
 
-use cairn_engine::{FunctionRecords, IndexSurvey, try_index_change};
+use cairn_engine::{FunctionRecords, IndexSurvey, check_policy_change, try_index_change};
 use cairn_protocol::Cause;
 use cairn_protocol::command::{CommandId, Flags};
 use cairn_protocol::fence::Fence;
@@ -24,6 +24,11 @@ pub(super) fn decode(op: &[u8]) -> Result<OpRef<'_>, String> {
     OpRef::decode(op).map_err(|_| "ERR the cluster's operation is malformed".to_owned())
 }
 
+/// Whether an operation changes the functions or the defaults, rather than one database.
+pub(super) fn is_for_all_databases(op: &OpRef<'_>) -> bool {
+    matches!(op.command, CommandId::InternalFunctions | CommandId::InternalDatabase)
+}
+
 impl ShardManager {
     /// Checks that `shards` can make the change. Only other operations could invalidate that.
     pub(super) async fn check_write(
@@ -40,6 +45,10 @@ impl ShardManager {
                 }
                 // Only a library begins like this.
                 op.argv().iter().skip(3).step_by(2).any(|value| value.starts_with(b"#!"))
+            }
+            CommandId::DbSet | CommandId::InternalDatabase => {
+                let first = self.shards.first().replica();
+                return check_policy_change(first.read_data().store().view(), op);
             }
             command => {
                 self.check_index_change(shards, op).await?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_engine::{UnitsChange, encode_units};
+use cairn_engine::{UnitsChange, encode_units, encode_units_under};
 use cairn_host::backoff::Backoff;
 use cairn_protocol::Cause;
 use cairn_protocol::command::CommandId;
@@ -12,7 +12,7 @@ use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::Action;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
-use cairn_protocol::slot_map::UnitRange;
+use cairn_protocol::slot_map::{KeyGroups, UnitRange};
 use cairn_raft::runtime::PausePoint;
 use cairn_replica::batch::{Batch, Submission};
 use cairn_replica::effects::count_effects;
@@ -72,8 +72,8 @@ impl ShardManager {
     pub(super) async fn execute(
         &self,
         shard: ShardId,
-        action: &Action,
-        user: &[u8],
+        (action, user): (&Action, &[u8]),
+        groups: &KeyGroups,
         fence: Fence,
     ) -> Result<(), String> {
         let (command, words): (_, &[&[u8]]) = match action {
@@ -86,9 +86,14 @@ impl ShardManager {
             Action::Rollback { name, .. } => {
                 (CommandId::SnapshotRollback, &[b"CAIRN.SNAPSHOT", b"ROLLBACK", name, b"DROPLATER"])
             }
-            Action::ShardDatabase(db) => {
+            Action::ShardDatabase(db) | Action::UnshardDatabase(db) => {
+                // The groups say which databases have become whole, and overrule this.
                 let change = UnitsChange::ShardDatabases([u64::from(*db)].into_iter().collect());
-                return self.change_units(shard, change, Some(fence)).await.map(drop);
+                let encode =
+                    |out: &mut _| encode_units_under(out, groups, (change, UnitRange::ALL), 0);
+                let fill =
+                    |batch: &mut Batch| batch.push_encoded(CommandId::InternalUnits.spec(), encode);
+                return self.ask_shard(shard, Some(fence), fill).await.map(drop);
             }
             Action::Write(op) => return self.write(shard, &decode(op)?, fence).await.map(drop),
             Action::FlushDb(_) => (CommandId::FlushDb, &[b"FLUSHDB"]),
