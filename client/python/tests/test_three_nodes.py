@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -103,6 +104,28 @@ def test_a_write_outlives_the_leader_that_executed_it(nodes: list[str]) -> None:
         pipeline = cairn.pipeline(False).get("n").incr("n").execute_command("CAIRN.DB", "BRANCH")
         assert pipeline.execute() == [None, 1, *cairn.describe()["branches"]]
         assert cairn.info()["process_id"] != pid
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+async def test_concurrent_writes_run_once_when_their_leader_fails(
+    nodes: list[str], fault: int
+) -> None:
+    nodes.sort(key=lambda url: cairn_kv.connect(url).info()["raft_role"] != "leader")
+    hosts = ",".join(node.removeprefix("redis://") for node in nodes)
+    async with cairn_kv.aconnect(f"redis://{hosts}?socket_timeout=2") as cairn:
+        pid, counts = (await cairn.info())["process_id"], []
+
+        async def count() -> None:
+            for _ in range(10):
+                counts.append(await cairn.incr("n"))
+                assert counts[-1] <= int(await cairn.get("n"))
+                if len(counts) >= 1000 and not killed:
+                    killed.append(os.kill(pid, fault))
+
+        killed: list[None] = []
+        await asyncio.gather(*(count() for _ in range(300)))
+    assert killed
+    assert sorted(counts) == list(range(1, 3001))
 
 
 async def test_stores_outlive_their_own_node(nodes: list[str]) -> None:

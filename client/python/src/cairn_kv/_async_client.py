@@ -16,6 +16,7 @@ from ._client import Client
 from ._databases import AsyncDatabases
 from ._drafts import Draft
 from ._models import Model
+from ._pipelining import Pipelining
 from ._pools import blocking_pool_like
 from ._steps import arun
 from ._tables import AsyncTables
@@ -65,7 +66,7 @@ class AsyncModel:
                 yield version
 
 
-class AsyncClient(AsyncTenants, AsyncTables, AsyncDatabases):  # type: ignore[misc]
+class AsyncClient(AsyncTenants, AsyncTables, AsyncDatabases, Pipelining):  # type: ignore[misc]
     """`redis.asyncio.Redis` with the same extensions as `Client`.
 
     Array, artifact and model calls run to completion even if their task is cancelled.

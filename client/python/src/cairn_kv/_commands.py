@@ -22,7 +22,7 @@ _READS = """
     JSON.TYPE FT.AGGREGATE FT.ALIASLIST FT.INFO FT.SEARCH FT._LIST
 
     CAIRN.DB|DIFF CAIRN.DB|INFO CAIRN.DB|LIST CAIRN.DB|NUMBER CAIRN.DB|SNAPSHOTS CAIRN.READ
-    CAIRN.DB|CHANGES CAIRN.GATHER CAIRN.STAT CAIRN.TENANT|INFO CAIRN.TENANT|LIST
+    CAIRN.DB|CHANGES CAIRN.DB|DEFAULTS CAIRN.GATHER CAIRN.STAT CAIRN.TENANT|INFO CAIRN.TENANT|LIST
 
     COMMAND CONFIG|GET ECHO INFO PING PUBSUB SCRIPT|EXISTS SCRIPT|LOAD TIME UNWATCH WATCH
     PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE
@@ -40,10 +40,12 @@ _OF_NODE_NAMES = """
     READONLY READWRITE REPLCONF REPLICAOF RESET ROLE SAVE SCRIPT SELECT SHUTDOWN SLAVEOF SLOWLOG
     SPUBLISH SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SYNC TIME UNSUBSCRIBE UNWATCH WATCH CAIRN.ADOPT
     CAIRN.BACKUP CAIRN.CLUSTER CAIRN.CREATE CAIRN.ERASE CAIRN.MAP CAIRN.ONCE CAIRN.RAFT CAIRN.READ
-    CAIRN.SEAL CAIRN.STAT CAIRN.TENANT CAIRN.WRITE SENTINEL
+    CAIRN.SEAL CAIRN.STAT CAIRN.TENANT CAIRN.WRITE CAIRN.DB|DEFAULT SENTINEL
 """
 _OF_NODE = frozenset(_OF_NODE_NAMES.split())
 _BLOCKING = ("BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BZMPOP", "BZPOP", "WAIT")
+# Commands that can wait for a whole cluster, or have their own way of receiving.
+_SLOW = ("CAIRN.", "FLUSH", "FT.", "SWAPDB")
 # A longer pipeline would use too much of a shard's capacity for deduplication records.
 _PIPELINE_COMMANDS_MAX = 4096
 
@@ -61,15 +63,17 @@ class Command:
         if _name(inner, 0) == "CAIRN.IN":
             inner = inner[4 if _name(inner, 2) == "AT" else 2 :]
         self.name = name = _name(inner, 0)
-        self.is_harmless = (
-            name in _HARMLESS
-            or isinstance(words[0], Idempotent)
-            or f"{name}|{_name(inner, 1)}" in _HARMLESS
-        )
-        self.is_of_node = name in _OF_NODE
+        names = (name, f"{name}|{_name(inner, 1)}")
+        self.is_harmless = isinstance(words[0], Idempotent) or not _HARMLESS.isdisjoint(names)
+        self.is_of_node = not _OF_NODE.isdisjoint(names)
         self.blocks = name.startswith(_BLOCKING) or (
             name.startswith("XREAD") and any(_name(inner, n) == "BLOCK" for n in range(len(inner)))
         )
+
+    @property
+    def is_shareable(self) -> bool:
+        """Whether other callers' commands may follow it on its connection."""
+        return not (self.blocks or self.is_of_node or self.name.startswith(_SLOW))
 
     @property
     def is_refused_whole(self) -> bool:

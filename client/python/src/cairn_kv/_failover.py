@@ -6,7 +6,9 @@ is one `Request`, which observes commands and replies and decides whether to ret
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
@@ -18,13 +20,16 @@ from redis.exceptions import ClusterDownError
 from . import _gathers
 from ._commands import Batch
 from ._hosts import Hosts
-from ._repeats import CONNECTION_ERRORS, RefusedError, Request, Session
+from ._repeats import CONNECTION_ERRORS, REFUSALS, RefusedError, Request, Session
 
 if TYPE_CHECKING:
     # The mixins extend six redis-py classes that have no common base type.
     from typing import Any as _Base
 else:
     _Base = object
+
+# A client's `parse_response`.
+Parse = Callable[..., Awaitable[Any]]
 
 # Excludes closed connections, which also occur with healthy nodes.
 _NODE_FAILURES = (redis.TimeoutError, redis.BusyLoadingError, ClusterDownError)
@@ -56,6 +61,29 @@ class _GuardedRetry:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._retry, name)
+
+
+class SharedCall:
+    """A command that shares a connection with those of other callers."""
+
+    def __init__(
+        self, batch: Batch, name: Any, options: dict[str, Any], reply: asyncio.Future[Any]
+    ) -> None:
+        self.batch, self.name, self.options, self.reply = batch, name, options, reply
+        self.request: Request | None = None
+        # Why its last attempt has failed.
+        self.error: Exception | None = None
+
+    def fail(self, error: Exception) -> None:
+        if not self.reply.done():
+            self.reply.set_exception(self.request.outcome(error) if self.request else error)
+
+    def fail_attempt(self, error: Exception) -> None:
+        """Leave the call open for another attempt, if that is safe."""
+        self.error = error
+        is_passing = isinstance(error, CONNECTION_ERRORS + REFUSALS)
+        if not (is_passing and self.request and self.request.should_retry(error)):
+            self.fail(error)
 
 
 class _Failover(_Base):  # type: ignore[misc]
@@ -109,6 +137,10 @@ class _Failover(_Base):  # type: ignore[misc]
         if self._hosts is not None:
             self._hosts.leave(self._epoch)
 
+    def _leave_after(self, error: Exception) -> None:
+        if isinstance(error.refusal if isinstance(error, RefusedError) else error, _NODE_FAILURES):
+            self._leave()
+
     @contextmanager
     def _opening(self) -> Iterator[None]:
         """Target the current host, and fail over if the handshake fails."""
@@ -129,8 +161,7 @@ class _Failover(_Base):  # type: ignore[misc]
     @contextmanager
     def _failing(self, request: Request, error: Exception) -> Iterator[None]:
         """Wrap redis-py's cleanup after a failed attempt. Raises to stop retrying."""
-        if isinstance(error.refusal if isinstance(error, RefusedError) else error, _NODE_FAILURES):
-            self._leave()
+        self._leave_after(error)
         # A retry inside the handshake would use the same host again.
         if self._is_opening or not request.should_retry(error):
             # A WatchError would make the caller run its transaction again.
@@ -211,6 +242,7 @@ class _Blocking(_Failover):
 
 
 class _Asyncio(_Failover):
+    socket_timeout: float | None
     # Has the unread replies that bypass the parser.
     _receiver: _gathers.Receiver | None = None
 
@@ -225,19 +257,89 @@ class _Asyncio(_Failover):
             with self._opening():
                 await super().connect_check_health(*args, **options)
 
-    async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
+    async def _prepare(self, commands: Iterable[Any], *, check_health: bool = True) -> None:
         await self.connect_check_health(check_health=False)
         if check_health:
             await self.check_health()
-        if self._wants_time(command):
+        if any(map(self._wants_time, commands)):
             await super().send_packed_command(self.pack_command("CAIRN.ONCE"), check_health=False)
             try:
                 self._session.clock.learn(await super().read_response())
             except redis.ResponseError as error:
                 self._session.clock.learn(error)
+
+    async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
+        await self._prepare([command], check_health=check_health)
         packed = self._packed(command)
         self._receiver = _gathers.Receiver.before(command, self._writer)
         await super().send_packed_command(packed, check_health=False)
+
+    async def exchange(self, calls: list[SharedCall], parse: Parse) -> None:
+        """Resolve the calls. If this raises, the rest have run out of attempts."""
+
+        async def attempt() -> None:
+            await self._attempt([call for call in calls if not call.reply.done()], parse)
+            errors = [call.error for call in calls if call.error and not call.reply.done()]
+            if errors:
+                # With one host, only these are retried.
+                raise next((it for it in errors if isinstance(it, CONNECTION_ERRORS)), errors[0])
+
+        for call in calls:
+            call.request = Request(self._session)
+        await self._retry.call_with_retry(attempt, lambda _: self.disconnect())
+
+    async def _attempt(self, calls: list[SharedCall], parse: Parse) -> None:
+        unanswered = deque(calls)
+        try:
+            await self._prepare(call.batch for call in calls)
+            self._receiver, (unanswered, packed) = None, self._pack_calls(calls)
+            await super().send_packed_command(packed, check_health=False)
+            await self._answer_all(unanswered, parse)
+        except CONNECTION_ERRORS as error:
+            self._leave_after(error)
+            for call in unanswered:
+                call.fail_attempt(error)
+
+    async def _answer_all(self, calls: deque[SharedCall], parse: Parse) -> None:
+        # They were sent at once, so one timer does for all.
+        timeout_s, self.socket_timeout = self.socket_timeout, None
+        try:
+            async with asyncio.timeout(timeout_s):
+                while calls:
+                    await self._answer(calls[0], parse)
+                    error = calls.popleft().error
+                    if not self.is_connected:
+                        # A refusal would say that the later commands have not run.
+                        raise redis.ConnectionError(str(error)) from error
+        except TimeoutError:
+            raise redis.TimeoutError(f"Timeout reading from {self._host_error()}") from None
+        finally:
+            self.socket_timeout = timeout_s
+
+    def _pack_calls(self, calls: list[SharedCall]) -> tuple[deque[SharedCall], list[bytes]]:
+        """Return the calls to send, and their encoding."""
+        sent, packed = deque[SharedCall](), list[bytes]()
+        for call in calls:
+            try:
+                if call.request and not call.reply.done():
+                    [words] = call.request.sending(call.batch)
+                    bulks = map(_gathers.bulk, map(self.encoder.encode, words))
+                    packed.append(b"*%d\r\n%b" % (len(words), b"".join(bulks)))
+                    sent.append(call)
+            except Exception as error:
+                call.fail(error)
+        return sent, packed
+
+    async def _answer(self, call: SharedCall, parse: Parse) -> None:
+        try:
+            with _Serving(self, call.request):
+                reply = await parse(self, call.name, **call.options)
+        except Exception as error:
+            self._leave_after(error)
+            call.fail_attempt(error)
+        else:
+            if not call.reply.done():
+                call.reply.set_result(reply)
 
     async def _receive_rows(self) -> Any:
         try:
@@ -279,3 +381,8 @@ KINDS: dict[type, type] = {
     for mixin, module in ((_Blocking, redis), (_Asyncio, redis.asyncio))
     for kind in (module.Connection, module.SSLConnection, module.UnixDomainSocketConnection)
 }
+
+
+def can_share(pool: redis.asyncio.ConnectionPool) -> bool:
+    """Whether a pool's connections have `exchange`."""
+    return issubclass(pool.connection_class, _Asyncio)

@@ -76,7 +76,7 @@ class Session:
 
 
 class Request:
-    """Retry state for one batch. `__exit__` selects the error that the caller sees."""
+    """Retry state for one batch."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -93,12 +93,18 @@ class Request:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, Exception) and (seen := self.outcome(error)) is not error:
+            raise seen from seen.__cause__
+
+    def outcome(self, error: Exception) -> Exception:
+        """Return the error that the caller sees after the last attempt."""
         if not isinstance(error, redis.RedisError) or isinstance(error, OutcomeUnknownError):
-            return
+            return error
         if self._is_in_doubt:
-            raise _unknown(error) from error
-        if isinstance(error, RefusedError):
-            raise error.refusal from None
+            unknown = _unknown(error)
+            unknown.__cause__ = error
+            return unknown
+        return error.refusal if isinstance(error, RefusedError) else error
 
     def sending(self, batch: Batch) -> list[Words]:
         """Return the commands to send in the next attempt."""
