@@ -169,8 +169,7 @@ fn cross_slot_warning(status: &Value, db: &str) -> Option<String> {
         items(&status["cross_slot_commands"][db]).iter().filter_map(Value::as_str).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Clients recently sent commands that fail once database {db} is sharded: {}. Use them \
-             in a database that is not sharded.",
+            "Clients recently sent commands that fail once database {db} is sharded: {}.",
             names.join(", ")
         )
     })

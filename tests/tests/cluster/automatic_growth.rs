@@ -243,7 +243,8 @@ fn an_existing_cluster_keeps_its_setting_until_it_is_told() {
     assert_has(&tool(address, "shards auto"), "resharding is complete");
     assert_eq!(layout(address)["sharded_databases"], json!([1]));
     assert_has(&tool(address, "shards 9"), "stays at 9");
-    assert_eq!(layout(address)["is_auto"], false);
+    // A follower shows the map once it has applied it.
+    assert!(eventually(TIMEOUT, || layout(address)["is_auto"] == false));
 }
 
 // Promise: operations/scaling.md#choose-the-number-of-shards

@@ -3,13 +3,16 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout};
+use cairn_tests::fault_injection::sharding_checks::key_of_each;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::layout_changes::{ask, assert_has, fill, tool};
+use crate::layout_changes::{
+    ask, assert_has, data_shards, fill, host_of, one_shard_per_node, tool,
+};
 use crate::sharded_databases::select;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,6 +40,7 @@ fn the_shards_of_a_database_share_its_quota() {
     assert_has(&conn.say("CAIRN.DB SET KEEP 2").text(), "only MAXMEMORY and POLICY");
     assert_has(&conn.say("CAIRN.DB SET POLICY some").text(), "must be one of");
     assert_eq!(conn.say("CAIRN.DB SET MAXMEMORY 4mb").text(), "OK");
+    assert_has(&conn.say("EVAL return(redis.call('CAIRN.DB','INFO')) 0").text(), "outside trans");
     for (prefix, shards) in [("spread", 5), ("{together}", 2), ("again", 3)] {
         let keys = fill(address, 0, prefix, 1000);
         assert!((QUOTA_KEYS * 9 / 10..QUOTA_KEYS * 3 / 2).contains(&keys), "{prefix}: {keys}");
@@ -53,6 +57,35 @@ fn the_shards_of_a_database_share_its_quota() {
     assert!(eventually(TIMEOUT, is_within));
     assert!(info(conn, "bytes") > Some(QUOTA_BYTES / 4 * 3));
     assert_eq!(conn.say("KEYS {old}*").items().len(), 0, "their shard has made room");
+}
+
+// Promise: reference/databases.md#sharded-databases
+#[test]
+#[ignore = "slow"]
+fn a_quota_holds_while_other_keys_migrate_or_a_shard_is_down() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = one_shard_per_node(&scratch);
+    let address = cluster.node(0).address();
+    tool(address, "shard-db 1");
+    assert_eq!(ask(address, "CAIRN.DB SET MAXMEMORY 4mb"), "OK");
+    fill(address, 1, "other", 600);
+    let (conn, value) = (&mut select(address, 0), "v".repeat(32_000));
+    let mut accepts = |key: &str| !conn.call(&["SET", key, &value]).expect("answered").is_error();
+    let mut keys = fill(address, 0, "key", 1000);
+    let gathering = std::thread::spawn(move || tool(address, "unshard-db 1"));
+    for number in (0..).take_while(|_| !gathering.is_finished()) {
+        keys += usize::from(accepts(&format!("more{number}")));
+    }
+    gathering.join().expect("gathered");
+    assert!(keys < QUOTA_KEYS * 3 / 2, "{keys}");
+
+    assert_eq!(ask(address, "FLUSHDB"), "OK");
+    let (shards, tags) = (data_shards(address), key_of_each(&layout(address)));
+    let lost = (0..3).find(|at| host_of(&cluster, &shards[*at]) == 2).expect("one on each");
+    cluster.kill9(2);
+    let live = tags.iter().enumerate().filter(|(at, _)| *at != lost);
+    let keys: usize = live.map(|(_, tag)| fill(address, 0, &format!("{{{tag}}}"), 1000)).sum();
+    assert!((QUOTA_KEYS * 9 / 10..QUOTA_KEYS * 3 / 2).contains(&keys), "{keys}");
 }
 
 // Promise: reference/databases.md#keys-that-must-not-be-evicted

@@ -24,6 +24,10 @@ fn start(scratch: &Scratch, nodes: u16, policy: &str) -> Cluster {
     };
     cluster.set("memory", &MEMORY_BYTES.to_string());
     cluster.set("maxmemory-policy", policy);
+    if nodes > 3 {
+        // It would shard by itself once it is full.
+        cluster.set("shards", "1");
+    }
     cluster.up_all(0..nodes.into());
     cluster
 }

@@ -82,9 +82,8 @@ const WEIGHT_MAX: u64 = 32;
 const PAGED_CHUNK_DIVISOR: u64 = 8;
 /// Cutover, which blocks clients, starts once a pass copies at most this many changes.
 const CUTOVER_CHANGES: usize = 64;
-/// Sleep this multiple of each batch's duration, to leave time for clients. Applies from `BUSY_OPS`
-/// commands per second, and never during cutover.
-const THROTTLE_FACTOR: u32 = 2;
+/// From this many commands per second, each batch is followed by a pause of its duration, except
+/// during cutover.
 const BUSY_OPS: u64 = 1000;
 /// Maximum copy passes before cutover is forced.
 const MAX_PASSES: usize = 12;
@@ -708,7 +707,7 @@ impl Migrator {
             }
             copied += count;
             if may_throttle && self.metrics.instantaneous().ops >= BUSY_OPS {
-                self.executor().sleep((self.executor().now() - start) * THROTTLE_FACTOR).await;
+                self.executor().sleep(self.executor().now() - start).await;
             }
         }
         Ok(copied)

@@ -95,16 +95,18 @@ pub fn of(
         Shards::All(_) if !map.sharded().contains(db) => Ok(Target::Unit(first)),
         Shards::All(merge) => Ok(Target::Database(merge)),
         Shards::AllAtomically => Ok(Target::AllAtomically),
-        Shards::Refused => Err(spans_shards_error(spec)),
+        Shards::Refused => Err(refusal(spec, "the shards share no single point in time")),
     }
 }
 
-pub(super) fn spans_shards_error(spec: &Spec) -> WireError {
+fn refusal(spec: &Spec, why: &str) -> WireError {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
-    WireError::Custom(format!(
-        "ERR {name} is not supported in a sharded cluster: the shards share no single point in \
-         time"
-    ))
+    WireError::Custom(format!("ERR {name} is not supported in a sharded cluster: {why}"))
+}
+
+/// Returns the error for a command of several shards in a transaction or script.
+pub(super) fn spans_shards_error(spec: &Spec) -> WireError {
+    refusal(spec, "it needs several shards, so send it outside transactions and scripts")
 }
 
 /// Returns a unit whose shard has all keys of a transaction, or `None` if it has no keys.

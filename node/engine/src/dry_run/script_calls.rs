@@ -5,7 +5,6 @@
 
 use cairn_protocol::command::blocking::{self, BlockingRequest, ReplyShape, may_block};
 use cairn_protocol::command::databases;
-use cairn_protocol::command::spec::Shards;
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, resolve};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -16,6 +15,7 @@ use super::scripts::ReadHook;
 use super::{DryRun, ScriptEnv, database_names};
 use crate::base::failure::Fatal;
 use crate::commands::sort;
+use crate::entry::ownership::may_span_shards;
 use crate::values::rdb::downgrade::downgrade_payload;
 
 /// A script's permissions.
@@ -161,8 +161,7 @@ impl CallDispatcher<'_> {
             stage.engine()?.script_samples.offer_keyless(spec, self.db.0, argv);
         }
         if stage.is_misrouted((spec, self.db, argv))
-            || matches!(spec.shards, Shards::All(_))
-                && stage.engine()?.units().spans_shards(spec, self.db)
+            || may_span_shards(spec) && stage.engine()?.units().spans_shards(spec, self.db)
         {
             dry_run.leave_shard(stage)?;
             w.error(&NOT_LOCAL);

@@ -33,6 +33,12 @@ pub fn is_tenant_scripting(spec: &Spec, db: u64) -> bool {
         && spec.categories.contains(cairn_protocol::command::Categories::SCRIPTING)
 }
 
+/// Whether a command is for all shards of a sharded database.
+#[inline]
+pub(crate) fn may_span_shards(spec: &Spec) -> bool {
+    matches!(spec.shards, Shards::All(_)) || spec.id == CommandId::DbInfo
+}
+
 impl Units {
     /// Whether the shard owns `key`'s unit.
     pub fn owns(&self, db: Db, key: &[u8]) -> bool {
@@ -41,7 +47,7 @@ impl Units {
 
     /// Whether a command involves other shards as well.
     pub fn spans_shards(&self, spec: &Spec, db: Db) -> bool {
-        matches!(spec.shards, Shards::All(_))
+        may_span_shards(spec)
             && !self.owns_all()
             && (self.sharded().contains(db.0) || spec.space == Space::All)
     }

@@ -260,9 +260,8 @@ fn check_no_eviction(name: &str, family: &Value, growth_bytes: u64) -> Result<()
 pub(super) fn describe(client: &mut Client, name: &str) -> Result<Option<Value>, String> {
     select(client, name)?;
     match client.call_raw(&[b"CAIRN.DB", b"INFO"])? {
-        Value::Error(text) if text.contains("in a sharded cluster") => Ok(None),
         Value::Error(text) => Err(client.error_message(&text)),
-        info => Ok(Some(info)),
+        info => Ok(Some(info).filter(|info| number(info, "sharded").is_none())),
     }
 }
 

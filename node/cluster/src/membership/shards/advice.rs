@@ -151,7 +151,11 @@ impl ShardManager {
         }
         for shard in [&ShardId::FIRST].into_iter().chain(map.shards.keys()) {
             if let Some(why) = seen.working(*shard).and_then(|led| led.blocked.as_ref()) {
-                let what = format!("Migration from shard {shard} is blocked: {why}.");
+                let change = match map.gathered_database() {
+                    Some(db) => format!("Making database {db} whole"),
+                    None => format!("Migration from shard {shard}"),
+                };
+                let what = format!("{change} is blocked: {why}.");
                 add(true, what, "It resumes automatically once that is resolved.");
             }
             for awaited in seen.working(*shard).into_iter().flat_map(|led| &led.awaited_shards) {

@@ -717,7 +717,11 @@ impl ShardManager {
             }
         }
         reshard::reshard(map, seen, count)?;
-        Ok(format!("resharding to {count} shards"))
+        let note = match count > 1 && !map.sharded().contains(0) {
+            true => "; database 0 stays whole until you run `cairn cluster shard-db 0`",
+            false => "",
+        };
+        Ok(format!("resharding to {count} shards{note}"))
     }
 
     /// Checks that the nodes can hold all replicas that `map` asks for.

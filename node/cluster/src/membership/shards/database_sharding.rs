@@ -42,9 +42,11 @@ pub(super) fn how_to_make_shardable(db: u64) -> String {
 /// Checks that `db` can be sharded now, and that its keys would fit on the other nodes.
 pub(super) fn check(map: &ShardMap, seen: &ClusterView, db: u64) -> Result<(), String> {
     if map.shards.is_empty() {
-        return Err(format!(
-            "the data is in one shard: shard both with `cairn cluster shards 4 --databases {db}`"
-        ));
+        let option = if db == 0 { String::new() } else { format!(" --databases {db}") };
+        return Err(format!("the data is in one shard: run `cairn cluster shards 4{option}`"));
+    }
+    if map.gathered_database() == Some(db) {
+        return Err(format!("database {db} is being made whole: try again when it is"));
     }
     if map.sharded().contains(db) {
         return Err(format!("database {db} is sharded already"));

@@ -185,11 +185,6 @@ impl ShardManager {
             return Err(refusal("some nodes run the previous release", remedy));
         }
         let may_lose = has_confirmed || growth.is_confirmed;
-        if let Some((why, remedy)) =
-            self.loss(seen, ANY_DATABASE, "shards auto").filter(|_| !may_lose)
-        {
-            return Err(refusal(&why, remedy));
-        }
         let mut large = large_databases(seen);
         large.retain(|db| match *db == 0 && may_lose {
             true => !seen.needs_whole(0),
@@ -211,6 +206,11 @@ impl ShardManager {
                     ("a named database is never divided".to_owned(), SPREAD_NAMED.to_owned())
                 });
             return Err(refusal(&format!("nearly all data is in one database, and {why}"), remedy));
+        }
+        if let Some((why, remedy)) =
+            self.loss(seen, ANY_DATABASE, "shards auto").filter(|_| !may_lose)
+        {
+            return Err(refusal(&why, remedy));
         }
         Ok(Some(map))
     }

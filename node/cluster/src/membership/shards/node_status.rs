@@ -460,12 +460,12 @@ impl NodeStatuses {
     pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
         self.nodes.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
         let others = nodes.iter().filter(|node| **node != transport.node());
-        let calls = others.map(|node| async move { (*node, ask(transport, *node).await) });
-        for (node, status) in join_all(calls).await {
-            if let Some(status) = status {
-                self.record(node, status, now);
+        let calls = others.map(|node| async move {
+            if let Some(status) = ask(transport, *node).await {
+                self.record(*node, status, now);
             }
-        }
+        });
+        join_all(calls).await;
     }
 }
 

@@ -11,9 +11,12 @@ use cairn_engine::{DatabaseChange, Policy, remote_bytes};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::ShardMap;
 use cairn_replica::batch::Batch;
 use cairn_store::Db;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
 use super::ShardManager;
 use crate::routing::multi_shard::Fanout;
@@ -55,14 +58,24 @@ fn charged_bytes(policy: Policy, others_bytes: u64, own_slots: usize) -> u64 {
     }
 }
 
+/// Whether some of a database's keys are changing their shard.
+fn is_migrating(map: &ShardMap, db: Db) -> bool {
+    map.owned().iter().any(|owned| owned.shard != owned.before && owned.run.first.db() == db.0)
+}
+
 impl ShardManager {
     /// Keeps the shares of the shards that this node leads current. Never returns.
     pub(super) async fn share_quotas(&self) {
         self.shards.wait_until_sharded().await;
         // The size of each share at the last survey that it caused.
-        let mut surveyed = BTreeMap::<(ShardId, Db), u64>::new();
+        let (mut surveyed, mut revision) = (BTreeMap::<(ShardId, Db), u64>::new(), 0);
+        // They overlap, so that a silent node does not delay the sizes of the others.
+        let mut surveys = FuturesUnordered::new();
         loop {
             let (version, table) = (self.shards.version(), self.shards.table());
+            if std::mem::replace(&mut revision, table.map.revision) != table.map.revision {
+                surveyed.clear();
+            }
             let (has_quotas, shares) = self.local_shares(&table);
             let name = |it: &Share| (it.route.shard(), it.db);
             let has_grown = |it: &Share| {
@@ -73,8 +86,13 @@ impl ShardManager {
                     |bytes| it.own_bytes <= bytes + step_bytes / table.map.shards.len() as u64;
                 !surveyed.get(&name(it)).copied().is_some_and(allowed)
             };
-            if !table.is_moving && shares.iter().any(has_grown) {
-                self.refresh_statuses().await;
+            if shares.iter().any(|it| !is_migrating(&table.map, it.db) && has_grown(it)) {
+                surveys.push(self.refresh_statuses());
+                tokio::select! {
+                    biased;
+                    () = surveys.by_ref().collect() => {}
+                    () = self.sleep(POLL_INTERVAL) => {}
+                }
                 surveyed.clear();
             }
             for share in &shares {
@@ -88,6 +106,7 @@ impl ShardManager {
             tokio::select! {
                 biased;
                 () = self.shards.wait_for_table_after(version) => {}
+                Some(()) = surveys.next() => {}
                 () = self.sleep(if has_quotas { POLL_INTERVAL } else { IDLE_INTERVAL }) => {}
             }
         }
@@ -123,19 +142,21 @@ impl ShardManager {
 
     async fn update_share(&self, table: &RoutingTable, share: &Share) {
         let (own, slots) = (share.route.shard(), table.map.slot_counts());
-        let mut others_bytes = 0;
+        let (mut others_bytes, mut least_bytes) = (0, 0);
+        let is_shared = !is_migrating(&table.map, share.db);
         // Keys in transit are on two shards, so meanwhile each counts only its own.
-        for shard in slots.keys().filter(|shard| **shard != own && !table.is_moving) {
+        for shard in slots.keys().filter(|shard| **shard != own && is_shared) {
             match self.statuses.last_quorum_status(*shard) {
                 // An older report may predate a flush or a migration.
-                Some((_, led)) if led.revision >= table.map.revision && led.leaving == 0 => {
+                Some((_, led)) if led.revision >= table.map.revision => {
                     others_bytes += led.bytes_of(share.db.0);
                 }
-                _ => return,
+                // The silent shard may still hold what was logged.
+                _ => least_bytes = share.logged_bytes,
             }
         }
-        let bytes =
-            charged_bytes(share.policy, others_bytes, slots.get(&own).copied().unwrap_or(0));
+        let own_slots = slots.get(&own).copied().unwrap_or(0);
+        let bytes = charged_bytes(share.policy, others_bytes, own_slots).max(least_bytes);
         let Policy { limit_bytes, .. } = share.policy;
         let free_bytes =
             limit_bytes.saturating_sub(share.own_bytes + bytes.max(share.logged_bytes));

@@ -254,6 +254,7 @@ impl Fanout<'_> {
                 *value = Value::Int(sizes.map(size).sum());
             }
         }
+        fields.push((Value::Bulk(b"sharded".into()), Value::Int(1)));
         let mut reply = Vec::new();
         Value::Map(fields).encode(&mut Writer::new(&mut reply, self.proto));
         Ok(Some(MergedReply::One(reply)))

@@ -32,7 +32,7 @@ pub fn check(
     let reason = match () {
         () if bytes <= free_bytes => return Ok(()),
         () if !holds_source => format!(
-            "node {node} lacks {} MiB of memory: add a node, raise its --memory or delete keys",
+            "node {node} lacks {} MiB of memory: raise its --memory or delete keys",
             mib(bytes - free_bytes)
         ),
         () if !is_oversized || pool_bytes <= load.spare_bytes => return Ok(()),
