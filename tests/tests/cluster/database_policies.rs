@@ -161,7 +161,8 @@ fn defaults_reach_old_and_new_databases_on_all_shards() {
     let defaults = call_ok(address, &["CAIRN.DB", "DEFAULTS"]);
     let pattern = |it: &Reply| it.field("pattern").map(Reply::text).unwrap_or_default();
     assert_eq!(Vec::from_iter(defaults.items().iter().map(pattern)), ["user:*", "*"]);
-    let refusal =
-        (0..63).map(|it| ask(address, &format!("CAIRN.DB DEFAULT p{it} MAXMEMORY 1"))).last();
-    assert_has(&refusal.expect("replies"), "64 defaults at most");
+    for number in 0..63 {
+        let reply = ask(address, &format!("CAIRN.DB DEFAULT p{number} MAXMEMORY 1"));
+        assert_has(&reply, if number < 62 { "OK" } else { "64 defaults at most" });
+    }
 }
