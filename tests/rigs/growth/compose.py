@@ -33,6 +33,7 @@ USABLE = 0.9
 # The shop's own writes need the rest of a node.
 NODE_FILL_MAX = 0.985
 STEP_TIMEOUT_S = 600
+STALL_S = 60
 
 
 def cluster(*words: object) -> "subprocess.CompletedProcess[str]":
@@ -149,6 +150,18 @@ def scale(catalog: Catalog, is_cache_apart: bool) -> None:
     catalog.verify()
 
 
+def check_jobs(notes: Path, orders: Counter[str]) -> None:
+    """Wait for as long as a worker gains on its backlog, and check that each job ran once."""
+    done, deadline = Counter[str](), 0.0
+    while not deadline or (not done >= orders and time.monotonic() < deadline):
+        time.sleep(0.5)
+        before, done = done, Counter(notes.read_text().split())
+        if done != before or not deadline:
+            deadline = time.monotonic() + STALL_S
+    lost, repeated = list(orders - done), list(done - orders)
+    kit.check(done == orders, f"{notes.name}: lost {lost}, repeated {repeated}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--one-database", action="store_true", help="keep everything in 0")
@@ -194,12 +207,8 @@ def main() -> None:
         stop.set()
         counts = zip(USERS, (customer.result() for customer in customers), strict=True)
         orders = Counter(f"{user}-{at + 1}" for user, count in counts for at in range(count))
-
-        def have_run() -> bool:
-            done = ((directory / kind).read_text().split() for kind in ("celery", "rq"))
-            return all(Counter(it) == orders for it in done)
-
-        kit.until("each job to have run once", have_run, interval_s=0.5)
+        for kind in ("celery", "rq"):
+            check_jobs(directory / kind, orders)
         print(f"{len(orders):,} orders: no request failed, and each job ran once")
 
 
