@@ -99,6 +99,7 @@ pub use maintenance::active_expiry::{Expired, ExpiryCursor};
 pub use maintenance::backfill::BackfillBatch;
 pub use maintenance::ttl_extension::{OfflinePool, TtlExtension};
 pub use observe::blocking_keys::KeyId;
+pub use observe::command_samples::CommandSamples;
 pub use observe::events::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 pub use observe::key_versions::ChangeMark;
 pub use observe::recency::{Recency, RecencyPolicy};

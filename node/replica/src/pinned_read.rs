@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_engine::{
-    CommandLimits, Effects, Engine, Fatal, OpEnv, Recency, TimeLimits, Touch, Units, ZeroCopyReply,
-    cross_shard_error, first_key, read_view, read_zero_copy, state_hash,
+    CommandLimits, CommandSamples, Effects, Engine, Fatal, OpEnv, Recency, TimeLimits, Touch,
+    Units, ZeroCopyReply, cross_shard_error, first_key, read_view, read_zero_copy, state_hash,
 };
 use cairn_host::clock;
 use cairn_protocol::command::Spec;
@@ -42,6 +42,7 @@ pub struct PinnedRoot {
     /// Whether reads update the access metadata.
     touch: Touch,
     time_limits: Arc<TimeLimits>,
+    samples: Arc<CommandSamples>,
     /// The reading tenant's limits and deadline, shared by all reads of a transaction.
     allowance: OnceLock<(CommandLimits, u64)>,
 }
@@ -51,6 +52,7 @@ impl PinnedRoot {
     pub(crate) fn of(engine: &mut Engine) -> PinnedRoot {
         let (recency, units) = (Arc::clone(engine.recency()), Arc::clone(engine.units()));
         let (time_limits, allowance) = (Arc::clone(engine.time_limits()), OnceLock::new());
+        let samples = Arc::clone(&engine.command_samples);
         let store = engine.store_mut();
         let clock_ms = store.clock_ms();
         PinnedRoot {
@@ -61,6 +63,7 @@ impl PinnedRoot {
             units,
             touch: Touch::Use,
             time_limits,
+            samples,
             allowance,
         }
     }
@@ -169,6 +172,7 @@ impl PinnedRoot {
         w: &mut Writer<'_>,
         read: impl FnOnce(View<'_>, (&Spec, Db, Argv<'_>), &OpEnv, &mut Writer<'_>) -> Result<T, Fatal>,
     ) -> T {
+        self.samples.offer_command(&self.pin.view(), op.command.spec(), Db(op.db), op.argv());
         // The data may have been sharded since the read was routed.
         if !self.units.owns_all()
             && let Some(refusal) = cross_shard_error(

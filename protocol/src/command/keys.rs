@@ -1,7 +1,8 @@
 //! Finds the keys among a request's arguments, using the command's key specifications.
 
-use super::spec::{ArgCondition, Begin, ByOption, Find, KeyFlags, KeySpec, Spec};
+use super::spec::{ArgCondition, Begin, ByOption, DataFlow, Find, KeyFlags, KeySpec, Spec};
 use crate::number::parse_u64;
+use crate::op::OpRef;
 use crate::resp::Argv;
 
 /// Returns the positions of the keys in `argv`, in the order of `spec`'s key specifications. Skips
@@ -20,6 +21,18 @@ pub fn only_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
         }
         _ => None,
     }
+}
+
+/// Returns the keys whose values a command would copy between shards, besides those that SORT looks up.
+pub fn copied_keys<'a>(op: &OpRef<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let (spec, argv) = (op.command.spec(), op.argv());
+    let count = match spec.data_flow {
+        Some(DataFlow::Compute | DataFlow::Store) => usize::MAX,
+        Some(DataFlow::Value) => 1,
+        _ => 0,
+    };
+    let read = keys_and_flags(spec, argv).filter(|(_, it)| !it.contains(KeyFlags::OW));
+    read.filter_map(move |(at, _)| argv.get(at)).take(count)
 }
 
 /// Like [`keys_of`], with each key's access flags.

@@ -11,11 +11,9 @@ use cairn_store::{Record, Type};
 use super::keys::restore;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
+use crate::observe::command_samples::EXPORT_BYTES_MAX;
 use crate::observe::events::EventName;
 use crate::values::rdb_value::RdbValue;
-
-/// Maximum total size of the values that a command fetches from several shards.
-const EXPORT_BYTES_MAX: u64 = 16 << 20;
 
 /// Checks the total size of the values that a command fetches from several shards.
 ///

@@ -158,7 +158,7 @@ impl CallDispatcher<'_> {
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
         if spec.keys.is_empty() {
-            stage.engine()?.script_samples.offer_keyless(spec, self.db.0, argv);
+            stage.engine()?.command_samples.offer_suspect(spec, self.db.0, argv);
         }
         if stage.is_misrouted((spec, self.db, argv))
             || may_span_shards(spec) && stage.engine()?.units().spans_shards(spec, self.db)

@@ -61,8 +61,8 @@ pub struct Engine {
     pub(super) denied: BTreeSet<u32>,
     /// The units this shard owns.
     pub(crate) units: Arc<Units>,
-    /// The keys of recent scripts.
-    pub script_samples: crate::observe::script_samples::ScriptSamples,
+    /// What the cluster wants to know about recent commands.
+    pub command_samples: Arc<crate::observe::command_samples::CommandSamples>,
     /// The ownership state of all units until the store records one.
     pub(crate) initial_unit_state: UnitState,
     /// The units that the current transaction imports into.
@@ -115,6 +115,7 @@ impl Engine {
             watches: Arc::clone(&self.watches),
             running: Arc::clone(&self.running),
             time_limits: Arc::clone(&self.time_limits),
+            command_samples: Arc::clone(&self.command_samples),
             versions: self.versions.clone(),
             ..Engine::from_parts(store, Arc::clone(&self.recency), Arc::clone(&self.units))
         };
@@ -146,7 +147,7 @@ impl Engine {
             number: 0,
             denied: BTreeSet::new(),
             units,
-            script_samples: Default::default(),
+            command_samples: Default::default(),
             initial_unit_state: UnitState::Owned,
             puts: None,
             current_part: CurrentPart::default(),

@@ -147,6 +147,7 @@ impl Engine {
         db: Db,
         argv: Argv<'_>,
     ) -> Option<WireError> {
+        self.command_samples.offer_command(&self.store.view(), spec, db, argv);
         let is_policy = spec.id == CommandId::DbSet && self.store.supports(Rule::DatabasePolicies);
         match self.units.owns_all() || self.puts.is_some() || db == Db::STAGE || is_policy {
             true => None,

@@ -435,7 +435,7 @@ impl Batch {
                 return Ok(DryRunEnd::Retry);
             }
             let body = dry_run.operations();
-            with.stage.engine()?.script_samples.offer(&op, body);
+            with.stage.engine()?.command_samples.offer(&op, body);
             needs_entry |= !body.is_empty() || once.is_some_and(|once| once.always_records_reply);
             if !body.is_empty() || once.is_some() {
                 let reply = once.map(|_| told.last_reply(is_transaction, self.proto));

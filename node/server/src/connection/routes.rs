@@ -10,16 +10,15 @@ use std::time::Instant;
 use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
 use cairn_cluster::routing::shard_client::ShardClient;
 use cairn_cluster::routing::target_shards::{self, Target};
-use cairn_cluster::routing::transaction::{check_commands, copied_keys};
+use cairn_cluster::routing::transaction::check_commands;
 use cairn_cluster::routing::{RoutingTable, ShardRoute};
-use cairn_engine::check_export_size;
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
 use cairn_protocol::command::blocking::may_block;
-use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{CommandId, Spec, keys};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::op::OpRef;
+use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::{ShardMap, ShardedDatabases, Unit};
 use cairn_protocol::{Cause, WireError};
@@ -37,9 +36,9 @@ use super::shared_definitions::change_definitions;
 use crate::Shared;
 use crate::commands::session::Session;
 
-/// A connection checks this many multi-key commands for crossing slots, and then one in as many. A
-/// prime, so that the sample does not stay in step with a client's loop.
-const CROSS_SLOT_SAMPLE: u32 = 61;
+/// A connection notes the keys of this many multi-key commands, and then of one in as many. A prime, so
+/// that the sample does not stay in step with a client's loop.
+const KEY_SAMPLE: u32 = 61;
 
 /// The error for keys that have been unavailable for too long during a migration.
 pub(super) fn migrating_error() -> WireError {
@@ -91,6 +90,12 @@ fn can_span_slots(spec: &Spec) -> bool {
     spec.data_flow.is_some()
         || runs_script(spec)
         || matches!(spec.id, CommandId::Exec | CommandId::InternalExec | CommandId::Watch)
+}
+
+/// Whether a command can fail for involving several shards, whatever the size of its values.
+fn may_be_rejected(spec: &'static Spec, argv: Argv<'_>) -> bool {
+    let is_divisible = matches!(spec.shards, Shards::Split(_)) || can_span_slots(spec);
+    !is_divisible && keys::only_key(spec, argv).is_none() && !may_block(spec, argv)
 }
 
 /// Where a request must execute, relative to the connection's current shard.
@@ -358,7 +363,7 @@ impl Routes {
         })
     }
 
-    /// Records a sample of the commands that sharding would reject.
+    /// Records the commands that sharding would reject, and a sample of the keys used together.
     #[inline]
     pub(super) fn note_cross_slot(
         &mut self,
@@ -386,36 +391,29 @@ impl Routes {
     fn sample_cross_slot(&mut self, session: &Session, spec: &'static Spec, argv: Argv<'_>) {
         let count = self.multi_key_commands;
         self.multi_key_commands = count.wrapping_add(1);
-        if count >= CROSS_SLOT_SAMPLE && !count.is_multiple_of(CROSS_SLOT_SAMPLE) {
-            return;
+        if count < KEY_SAMPLE || count.is_multiple_of(KEY_SAMPLE) {
+            self.note_keys(session, spec, argv, if count < KEY_SAMPLE { 1 } else { KEY_SAMPLE });
         }
-        self.note_keys(
-            session,
-            spec,
-            argv,
-            if count < CROSS_SLOT_SAMPLE { 1 } else { CROSS_SLOT_SAMPLE },
-        );
-        self.shared.shard_manager.record_cross_slot(session.db, spec, |map| {
-            match (target_of(map, session, spec, argv), &session.queue) {
-                (Err(_), Some(queue)) => check_commands(map, queue.ops()).is_err(),
-                (Err(_), None) => {
-                    !can_span_slots(spec) && !may_block(spec, argv)
-                        || self.copies_too_much(spec, session.db, argv)
+        let manager = &self.shared.shard_manager;
+        match &session.queue {
+            Some(queue) if spec.id == CommandId::Exec => {
+                let is_suspect = |op: OpRef<'_>| {
+                    op.db != session.db || may_be_rejected(op.command.spec(), op.argv())
+                };
+                if operations(queue.ops()).flatten().any(is_suspect) {
+                    manager.record_cross_slot(session.db, spec, |map| {
+                        target_of(map, session, spec, argv).is_err()
+                            && check_commands(map, queue.ops()).is_err()
+                    });
                 }
-                (Ok(_), _) => false,
             }
-        });
-    }
-
-    /// Whether a command's values could not pass between shards, as far as a local replica knows.
-    fn copies_too_much(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> bool {
-        let engine = || self.replica_for(spec, db, argv)?.try_read_data();
-        let Some((flow, engine)) = spec.data_flow.and_then(|flow| Some((flow, engine()?))) else {
-            return false;
-        };
-        let records = copied_keys(&OpRef::new(spec.id, db, argv), flow)
-            .filter_map(|key| engine.store().get(Db(db), &engine.hash(key)).ok()?);
-        check_export_size(records.map(|record| record.bytes()).sum()).is_err()
+            None if may_be_rejected(spec, argv) => {
+                manager.record_cross_slot(session.db, spec, |map| {
+                    target_of(map, session, spec, argv).is_err()
+                });
+            }
+            _ => {}
+        }
     }
 
     /// Notes the keys of a request that stands for `uses` like it, for learning key groups.

@@ -42,15 +42,17 @@ impl ShardManager {
         }
     }
 
-    /// Records such commands among those that scripts have called on this node.
-    fn record_script_calls(&self) {
+    /// Records such commands among those that the local engines have noticed.
+    fn record_suspects(&self) {
         let replicas = self.shards.local();
-        let calls =
-            replicas.iter().flat_map(|it| it.replica().read_data().script_samples.take_keyless());
-        for encoded in calls {
+        let suspects =
+            replicas.iter().flat_map(|it| it.replica().read_data().command_samples.take_suspects());
+        for encoded in suspects {
             let Ok(op) = OpRef::decode(&encoded) else { continue };
-            self.record_cross_slot(op.db, op.command.spec(), |map| {
-                of_transaction(map, &encoded).is_err() && check_commands(map, &encoded).is_err()
+            let spec = op.command.spec();
+            self.record_cross_slot(op.db, spec, |map| {
+                of_transaction(map, &encoded).is_err()
+                    && (spec.data_flow.is_some() || check_commands(map, &encoded).is_err())
             });
         }
     }
@@ -63,7 +65,7 @@ impl ShardManager {
 
     /// Returns the commands that this node reports.
     pub(super) fn local_cross_slot_commands(&self) -> Vec<Use> {
-        self.record_script_calls();
+        self.record_suspects();
         let mut commands = self.cross_slot.lock();
         commands.retain(|(db, _), at| self.now() - *at < REPORTED_FOR && !self.is_sharded(*db));
         commands

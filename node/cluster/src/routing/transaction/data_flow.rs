@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use cairn_engine::{Exported, MergedPage, looked_up_keys, merge_scan_parts};
 use cairn_protocol::WireError;
 use cairn_protocol::command::blocking::read_options;
-use cairn_protocol::command::keys::{keys_and_flags, keys_of};
+use cairn_protocol::command::keys::{copied_keys, keys_and_flags, keys_of};
 use cairn_protocol::command::spec::{DataFlow, KeyFlags};
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::compat::Rule;
@@ -37,18 +37,6 @@ pub(super) enum Rewritten {
 
 /// `Err` is the reply of a command that has no effect.
 type Outcome = Result<Reply, Reply>;
-
-/// Returns the keys whose values a command copies, besides those that SORT looks up.
-pub fn copied_keys<'a>(op: &OpRef<'a>, flow: DataFlow) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let count = match flow {
-        DataFlow::Compute | DataFlow::Store => usize::MAX,
-        DataFlow::Value => 1,
-        _ => 0,
-    };
-    let argv = op.argv();
-    let read = keys_and_flags(op.command.spec(), argv).filter(|(_, it)| !it.contains(KeyFlags::OW));
-    read.filter_map(move |(at, _)| argv.get(at)).take(count)
-}
 
 /// Encodes an operation.
 pub(super) fn command<'a>(
@@ -373,7 +361,7 @@ impl Runner<'_> {
     fn compute(&mut self, op: &OpRef<'_>, flow: DataFlow) -> Outcome {
         use CommandId::{InternalExport, Sort, SortRo};
         let (spec, argv, guesses) = (op.command.spec(), op.argv(), self.guesses());
-        let mut keys: Vec<Vec<u8>> = copied_keys(op, flow).map(<[u8]>::to_vec).collect();
+        let mut keys: Vec<Vec<u8>> = copied_keys(op).map(<[u8]>::to_vec).collect();
         if matches!(op.command, Sort | SortRo) {
             let unsorted = self.ask_about(SortRo, op.db, &[&argv[1], b"BY", b"nosort"]);
             keys.extend(looked_up_keys(argv, items(&unsorted).filter_map(bulk)));

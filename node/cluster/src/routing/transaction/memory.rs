@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use cairn_engine::check_export_size;
 use cairn_host::buffer_budget::{Reservation, SMALL_BYTES};
 use cairn_protocol::command::CommandId;
+use cairn_protocol::command::keys::copied_keys;
 use cairn_protocol::op::operations;
 use cairn_protocol::resp::Argv;
 use futures_util::future::join_all;
 
 use super::Failure;
 use super::copies::POOL_OVERHEAD_BYTES;
-use super::data_flow::copied_keys;
 use super::plan::{Placement, Plan};
 use crate::routing::multi_shard::{Fanout, integer_in};
 
@@ -60,8 +60,8 @@ impl Fanout<'_> {
     async fn copied_bytes(&self, plan: &mut Plan<'_>) -> u64 {
         let mut keys = BTreeSet::new();
         for (op, placement) in &plan.commands {
-            if let Placement::Across(flow) = placement {
-                keys.extend(copied_keys(op, *flow).map(|key| (op.db, key)));
+            if matches!(placement, Placement::Across(_)) {
+                keys.extend(copied_keys(op).map(|key| (op.db, key)));
             }
         }
         let mut by_part: Vec<Vec<(u64, &[u8])>> = vec![Vec::new(); plan.parts.len()];

@@ -34,7 +34,6 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Writer;
 use cairn_protocol::resp::frame::replies;
 
-pub use self::data_flow::copied_keys;
 use self::execution::Execution;
 pub(super) use self::node_state::NodeTransactions;
 use self::plan::Plan;

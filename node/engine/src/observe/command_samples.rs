@@ -1,18 +1,21 @@
-//! Samples what scripts do. A cluster learns key groups from their keys, and from their keyless
-//! commands whether sharding would break them.
+//! Samples what a connection cannot tell from a command. A cluster learns key groups from the keys of
+//! scripts, and whether sharding would break anything from their keyless calls and from large copies.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_protocol::command::Spec;
-use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::keys::{copied_keys, keys_of};
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::transaction::for_each_command;
+use cairn_store::{Db, View};
 use parking_lot::Mutex;
 
-/// Number of scripts sampled after each [`ScriptSamples::take`].
+/// Maximum total size of the values that a command fetches from several shards.
+pub(crate) const EXPORT_BYTES_MAX: u64 = 16 << 20;
+/// Number of scripts sampled after each [`CommandSamples::take`].
 const SCRIPTS_MAX: usize = 32;
 /// Number of keys recorded for one script.
 const KEYS_MAX: usize = 64;
@@ -24,14 +27,14 @@ pub type ScriptKeys = Vec<(u64, Vec<u8>)>;
 
 /// The samples since they were last taken.
 #[derive(Debug, Default)]
-pub struct ScriptSamples {
+pub struct CommandSamples {
     wanted: AtomicUsize,
     scripts: Mutex<Vec<ScriptKeys>>,
     /// One operation for each command and each of databases 0 to 15, and for all others together.
-    keyless: Mutex<BTreeMap<(u64, &'static str), Vec<u8>>>,
+    suspects: Mutex<BTreeMap<(u64, &'static str), Vec<u8>>>,
 }
 
-impl ScriptSamples {
+impl CommandSamples {
     /// Offers an operation with scripts, and the writes that they have made.
     #[inline]
     pub fn offer(&self, script: &OpRef<'_>, writes: &[u8]) {
@@ -55,19 +58,35 @@ impl ScriptSamples {
         self.wanted.store(SCRIPTS_MAX.saturating_sub(scripts.len()), Ordering::Relaxed);
     }
 
-    /// Offers a script's call of a keyless command.
+    /// Offers a command that is about to run on `view`.
+    #[inline]
+    pub fn offer_command(&self, view: &View<'_>, spec: &Spec, db: Db, argv: Argv<'_>) {
+        if spec.data_flow.is_some() {
+            self.measure_copy(view, &OpRef::new(spec.id, db.0, argv));
+        }
+    }
+
+    #[inline(never)]
+    fn measure_copy(&self, view: &View<'_>, op: &OpRef<'_>) {
+        let records = copied_keys(op).filter_map(|key| view.get(Db(op.db), &view.key(key)).ok()?);
+        if records.map(|record| record.bytes()).sum::<u64>() > EXPORT_BYTES_MAX {
+            self.offer_suspect(op.command.spec(), op.db, op.argv());
+        }
+    }
+
+    /// Offers a script's call of a keyless command, or a command that copies too much.
     #[cold]
-    pub(crate) fn offer_keyless(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) {
-        let mut keyless = self.keyless.lock();
-        let op = keyless.entry((db.min(CLASSIC), spec.name)).or_default();
+    pub(crate) fn offer_suspect(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) {
+        let mut suspects = self.suspects.lock();
+        let op = suspects.entry((db.min(CLASSIC), spec.name)).or_default();
         if op.is_empty() {
             encode_op(op, spec.id, db, argv);
         }
     }
 
-    /// Returns the encoded keyless calls since they were last taken.
-    pub fn take_keyless(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
-        std::mem::take(&mut *self.keyless.lock()).into_values()
+    /// Returns those operations since they were last taken.
+    pub fn take_suspects(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+        std::mem::take(&mut *self.suspects.lock()).into_values()
     }
 
     /// Returns the samples, and asks for new ones.
