@@ -1,5 +1,7 @@
 //! Commands that all shards execute atomically, under the cluster's coordinator: snapshots and flushes.
 
+use std::mem::replace;
+
 use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT, MergedReply};
 use cairn_host::backoff::Backoff;
 use cairn_host::clock;
@@ -34,20 +36,36 @@ pub(super) async fn run_operation(
         Ok(action) => action,
         Err(refusal) => return Some(MergedReply::Refused(refusal)),
     };
-    let (start, mut backoff) = (clock::now(), Backoff::fast());
     let fanout = Fanout { db, ..caller.multi_shard_executor() };
-    loop {
-        match operate(caller, action.clone()).await {
-            Err(why) if why.is_wrong_shard() && start.elapsed() < MIGRATION_TIMEOUT => {
-                // The database has become whole.
-                backoff.wait().await;
-                match fanout.define_on_owner(spec, argv).await {
-                    Ok(None) => {}
-                    Ok(reply) => return reply,
-                    Err(_) => return Some(MergedReply::Refused(NO_ANSWER)),
-                }
+    let mut is_retry = false;
+    let done = retry_while(WireError::is_wrong_shard, || {
+        let (action, fanout, is_retry) = (action.clone(), &fanout, replace(&mut is_retry, true));
+        async move {
+            // The database may have become whole.
+            if is_retry
+                && let Some(reply) =
+                    fanout.define_on_owner(spec, argv).await.map_err(|_| NO_ANSWER)?
+            {
+                return Ok(reply);
             }
-            done => return Some(done.map_or_else(MergedReply::Refused, |()| MergedReply::Done)),
+            operate(caller, action).await.map(|()| MergedReply::Done)
+        }
+    });
+    Some(done.await.unwrap_or_else(MergedReply::Refused))
+}
+
+/// Repeats a change for a while as long as its error `is_temporary`.
+pub(super) async fn retry_while<T, F: Future<Output = Result<T, WireError>>>(
+    is_temporary: impl Fn(&WireError) -> bool,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, WireError> {
+    let (start, mut backoff) = (clock::now(), Backoff::fast());
+    loop {
+        match attempt().await {
+            Err(why) if is_temporary(&why) && start.elapsed() < MIGRATION_TIMEOUT => {
+                backoff.wait().await;
+            }
+            done => return done,
         }
     }
 }

@@ -2,13 +2,11 @@
 //! operations.
 
 use cairn_cluster::membership::shards::FUNCTIONS_CHANGED;
-use cairn_cluster::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT, MergedReply};
+use cairn_cluster::routing::multi_shard::{Fanout, MergedReply};
 use cairn_engine::{
     Defaults, ENGINE_VERSION, FunctionRecords, Policy, ScriptRequest, parse_default,
     with_approximation,
 };
-use cairn_host::backoff::Backoff;
-use cairn_host::clock;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::compat::Rule;
 use cairn_protocol::op::encode_op;
@@ -23,7 +21,7 @@ use crate::acl::user_store::UserStore;
 
 use super::Disconnected;
 use super::caller::Caller;
-use super::cluster_wide::operate;
+use super::cluster_wide::{operate, retry_while};
 
 /// The shard map holds the change in hexadecimal, and must fit in a log record.
 const CHANGE_BYTES_MAX: usize = 3 << 19;
@@ -54,27 +52,24 @@ pub(super) async fn change_definitions(
     let words: Vec<&[u8]> = approximate.iter().flatten().map(Vec::as_slice).collect();
     let argv = if approximate.is_some() { Argv::from(&words[..]) } else { argv };
     let fanout = Fanout { db, ..caller.multi_shard_executor() };
-    let (start, mut backoff) = (clock::now(), Backoff::fast());
-    let reply = loop {
-        if let Some(reply) = fanout.define_on_owner(spec, argv).await.map_err(|_| Disconnected)? {
-            break reply;
+    // A sharded database may become whole meanwhile.
+    let changed = retry_while(WireError::is_wrong_shard, || async {
+        match fanout.define_on_owner(spec, argv).await {
+            Ok(None) => {}
+            Ok(Some(reply)) => return Ok(Ok(reply)),
+            Err(_) => return Ok(Err(Disconnected)),
         }
         if !is_supported(caller) {
-            break MergedReply::Refused(WireError::Static(
+            return Err(WireError::Static(
                 "TRYAGAIN the indexes and settings of a sharded database cannot change until all \
                  nodes are upgraded",
             ));
         }
         let mut op = Vec::new();
         encode_op(&mut op, spec.id, db, argv);
-        match write_on_all(caller, op).await {
-            // The database has become whole.
-            Err(why) if why.is_wrong_shard() && start.elapsed() < MIGRATION_TIMEOUT => {
-                backoff.wait().await
-            }
-            done => break done.map_or_else(MergedReply::Refused, |()| MergedReply::Done),
-        }
-    };
+        write_on_all(caller, op).await.map(|()| Ok(MergedReply::Done))
+    });
+    let reply = changed.await.unwrap_or_else(|why| Ok(MergedReply::Refused(why)))?;
     if adds_fields && matches!(reply, MergedReply::Done) {
         fanout.await_backfill(&argv[1]).await;
     }
@@ -98,8 +93,8 @@ pub(super) async fn change_functions(
     argv: Argv<'_>,
 ) -> Result<MergedReply, WireError> {
     let (first, proto) = (caller.thread.shared.shards.first(), caller.session.proto);
-    let (start, mut backoff) = (clock::now(), Backoff::fast());
-    loop {
+    let is_stale = |why: &WireError| why.text() == FUNCTIONS_CHANGED;
+    retry_while(is_stale, || async {
         if !first.catch_up().await {
             return Err(WireError::Static(
                 "CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed",
@@ -125,13 +120,9 @@ pub(super) async fn change_functions(
         let tried = tried.await.unwrap_or_else(|panic| Err(panic.to_string()));
         let (reply, op) = tried.map_err(|why| WireError::Custom(format!("ERR {why}")))?;
         let Some(op) = op else { return Ok(MergedReply::One(reply)) };
-        match write_on_all(caller, op).await {
-            Err(why) if why.text() == FUNCTIONS_CHANGED && start.elapsed() < MIGRATION_TIMEOUT => {
-                backoff.wait().await;
-            }
-            written => return written.map(|()| MergedReply::One(reply)),
-        }
-    }
+        write_on_all(caller, op).await.map(|()| MergedReply::One(reply))
+    })
+    .await
 }
 
 /// Runs CAIRN.DB DEFAULT or DEFAULTS.
@@ -140,7 +131,7 @@ pub(super) async fn run_defaults(
     spec: &Spec,
     argv: Argv<'_>,
 ) -> Result<Value, WireError> {
-    let (shared, start, mut backoff) = (&caller.thread.shared, clock::now(), Backoff::fast());
+    let shared = &caller.thread.shared;
     if !shared.shards.first().catch_up().await {
         return Err(WireError::Static("CLUSTERDOWN the leader of shard 0 does not answer"));
     }
@@ -156,19 +147,15 @@ pub(super) async fn run_defaults(
     let fill = |batch: &mut Batch| {
         batch.push_encoded(CommandId::InternalDatabase.spec(), |out| out.extend_from_slice(&op));
     };
-    while !shared.shards.is_sharded() {
-        let store = UserStore::new(shared, caller.multi_shard_executor());
-        match store.execute_on_shard(None, fill).await {
-            Err(why)
-                if Cause::of(&why.text()) == Some(Cause::WrongShard)
-                    && start.elapsed() < MIGRATION_TIMEOUT =>
-            {
-                backoff.wait().await
-            }
-            done => return done.map(|_| Value::Simple("OK".to_owned())),
+    let is_misrouted = |why: &WireError| Cause::of(&why.text()) == Some(Cause::WrongShard);
+    let stored = retry_while(is_misrouted, || async {
+        if shared.shards.is_sharded() {
+            return write_on_all(caller, op.clone()).await;
         }
-    }
-    write_on_all(caller, op).await.map(|()| Value::Simple("OK".to_owned()))
+        let store = UserStore::new(shared, caller.multi_shard_executor());
+        store.execute_on_shard(None, fill).await.map(drop)
+    });
+    stored.await.map(|()| Value::Simple("OK".to_owned()))
 }
 
 fn describe_default((pattern, policy): (&[u8], Policy)) -> Value {
