@@ -247,8 +247,18 @@ impl Fanout<'_> {
                 _ => return Ok(Some(MergedReply::One(part.reply))),
             }
         }
+        // The shards' own numbers include keys in transit.
+        let words = [&b"DBSIZE"[..]];
+        let count = Argv::from(&words);
+        let keys = match fanout.take_census(CommandId::DbSize.spec(), count, Merge::Sum).await? {
+            MergedReply::Sum(keys) => Value::Int(keys),
+            MergedReply::One(reply) if let Some(keys @ Value::Int(_)) = decode(&reply) => keys,
+            failed => return Ok(Some(failed)),
+        };
         for (name, value) in &mut fields {
-            if matches!(name.as_bytes(), Some(b"keys" | b"bytes" | b"family-bytes")) {
+            if name.as_bytes() == Some(b"keys") {
+                value.clone_from(&keys);
+            } else if matches!(name.as_bytes(), Some(b"bytes" | b"family-bytes")) {
                 let sizes = all.iter().filter(|(other, _)| other == name);
                 let size = |(_, it): &(_, Value)| if let Value::Int(size) = it { *size } else { 0 };
                 *value = Value::Int(sizes.map(size).sum());

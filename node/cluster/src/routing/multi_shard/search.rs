@@ -58,6 +58,11 @@ impl Fanout<'_> {
                 routes.iter().map(|route| CommandPart::of(route, &words)).collect();
             let fanout = Fanout { memory: &round, ..*self };
             let replies = fanout.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
+            if replies.iter().any(|it| it.is_wrong_shard) && start.elapsed() < MIGRATION_TIMEOUT {
+                drop((replies, round));
+                backoff.wait().await;
+                continue;
+            }
             let replies: Vec<Vec<u8>> =
                 replies.into_iter().map(|answered| answered.reply).collect();
             let is_large = replies.iter().map(Vec::len).sum::<usize>() > OFFLOAD_MERGE_BYTES;
