@@ -57,16 +57,17 @@ pub async fn send(
             wait_for_engine(&*group).await;
         }
         if offer.is_withdrawn() {
-            return Err(broken("this snapshot is no longer available".to_owned()));
+            let why = "this snapshot is no longer available".to_owned();
+            return (Err(broken(why)), runtime::current().now());
         }
         let start = runtime::current().now();
         let payload = read_payload(offer.export(), &group, chunk).map_err(|why| {
             offer.withdraw();
             broken(why)
         });
-        // Leave half of this thread's time to clients.
-        TypeConfig::sleep(runtime::current().now() - start).await;
-        payload
+        // Leave half of this thread's time to clients. Waiting for the peer usually does.
+        let now = runtime::current().now();
+        (payload, now + (now - start))
     };
     let mut ahead = None;
     while progress.next_chunk < head.chunks() {
@@ -74,10 +75,14 @@ pub async fn send(
             return Ok(progress.vote);
         }
         let chunk = progress.next_chunk;
-        let payload = match ahead.take() {
-            Some((number, payload)) if number == chunk => payload?,
-            _ => read(chunk).await?,
+        let (payload, rested_at) = match ahead.take() {
+            Some((number, read)) if number == chunk => read,
+            _ => read(chunk).await,
         };
+        let (payload, now) = (payload?, runtime::current().now());
+        if now < rested_at {
+            TypeConfig::sleep(rested_at - now).await;
+        }
         let piece = SnapshotChunk { id, vote, chunk, records: 1, payload };
         let following = async {
             if chunk + 1 < chunks { Some((chunk + 1, read(chunk + 1).await)) } else { None }

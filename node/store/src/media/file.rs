@@ -372,8 +372,8 @@ unsafe impl Media for FileMedia {
     }
 
     fn holes(&self) -> Option<Holes<'_>> {
-        let FileMedia { file, is_sparse, .. } = self;
-        (self.kind == FileKind::Tmpfs).then_some(Holes { file, is_sparse })
+        let FileMedia { file, map, is_sparse, .. } = self;
+        (self.kind == FileKind::Tmpfs).then_some(Holes { file, map, is_sparse })
     }
 
     fn page_cache(&self) -> Option<PageCache<'_>> {

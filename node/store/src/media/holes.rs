@@ -5,11 +5,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::mmap::Map;
 use super::syscalls::uninterrupted;
 
 /// Access to the holes of a file.
 pub struct Holes<'a> {
     pub(super) file: &'a File,
+    pub(super) map: &'a Map,
     pub(super) is_sparse: &'a AtomicBool,
 }
 
@@ -17,6 +19,11 @@ impl Holes<'_> {
     /// Stops prefaulting the file, which would fill its holes.
     pub(crate) fn preserve(&self) {
         self.is_sparse.store(true, Ordering::Relaxed);
+    }
+
+    /// Allocates and maps the pages of a range, if there is space, so that stores there do not fault.
+    pub(crate) fn fill(&self, offset: u64, len: u64) {
+        self.map.advise(offset, len, libc::MADV_POPULATE_WRITE);
     }
 
     /// Frees the pages of an unused range. It must be allocated again before the next store.

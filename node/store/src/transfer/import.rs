@@ -18,7 +18,7 @@ use crate::layout::pool::{
     EXTENT, PAGE, RECORD, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, SUPERBLOCK_AT,
     extent_at, file_bytes, record_at, records_at,
 };
-use crate::layout::transfer::{VERSION, progress};
+use crate::layout::transfer::{SLABS_PER_CHUNK, VERSION, progress};
 use crate::media::{FileMedia, free_bytes_in};
 use crate::persist::Mem;
 use crate::pool::{PoolOptions, Superblock, rename_durably};
@@ -48,8 +48,8 @@ pub struct Imported {
 }
 
 impl Import {
-    /// Starts a new import at `path`, replacing any file there, and allocates all its space up
-    /// front. `capacity_bytes` limits its size and `new_uuid` becomes its identity; the hash key
+    /// Starts a new import at `path`, replacing any file there, and allocates its space, unless
+    /// [`Import::filler`] does. `capacity_bytes` limits its size and `new_uuid` becomes its identity; the hash key
     /// comes with the data.
     ///
     /// # Errors
@@ -92,8 +92,10 @@ impl Import {
     pub fn begin_on(mem: Arc<Mem>, head: Head, options: &PoolOptions) -> Result<Import> {
         check_capacity(&head, options)?;
         let mut backed: Vec<_> = SUPERBLOCK_AT.into_iter().map(|at| (at, PAGE)).collect();
-        let sparse_slabs = mem.media().holes().and(head.sparse_slabs());
-        let reserved_upto = sparse_slabs.unwrap_or(head.state().extents * SLABS_PER_EXTENT);
+        let reserved_upto = match mem.media().holes() {
+            Some(_) => head.sparse_slabs().unwrap_or(0),
+            None => head.state().extents * SLABS_PER_EXTENT,
+        };
         for extent in 0..head.state().extents {
             backed.push((records_at(extent), RECORDS_PER_EXTENT_BYTES));
             let bytes = (reserved_upto * SLAB).saturating_sub(extent * EXTENT).min(EXTENT);
@@ -138,6 +140,22 @@ impl Import {
         }))
     }
 
+    /// Whether the pool is in RAM and has no holes in the end. Allocating that takes a third of a
+    /// transfer's time, so it is not done first.
+    fn is_filled_later(&self) -> bool {
+        self.mem.media().holes().is_some() && self.head.sparse_slabs().is_none()
+    }
+
+    /// Returns optional work for another thread, which allocates the pages ahead of the chunks.
+    pub fn filler(&self) -> Option<impl FnOnce() + Send + use<>> {
+        let (mem, extents) = (Arc::downgrade(&self.mem), self.head.state().extents);
+        self.is_filled_later().then_some(move || {
+            for (extent, mem) in (0..extents).map_while(|it| Some((it, mem.upgrade()?))) {
+                mem.media().holes().inspect(|holes| holes.fill(extent_at(extent), EXTENT));
+            }
+        })
+    }
+
     /// Omits the periodic syncs on disk, so that writeback overlaps with receiving.
     #[must_use]
     pub fn without_resume(self) -> Import {
@@ -166,6 +184,10 @@ impl Import {
         let slabs = chunk::parse(bytes, number, self.head_crc, self.head.epoch().0)?;
         if number < self.next {
             return Ok(());
+        }
+        if self.is_filled_later() {
+            let first = chunk::slabs_of(number).start;
+            self.mem.preallocate(&[(slab_at(first), SLABS_PER_CHUNK * SLAB)])?;
         }
         for number in chunk::slabs_of(number) {
             match slabs.iter().find(|slab| slab.slab == number) {
@@ -199,7 +221,7 @@ impl Import {
     /// Stores a slab and marks all its received blocks as in use. [`Import::finish`] later frees
     /// the unreachable ones.
     fn put_slab(&self, slab: &Slab<'_>) -> Result<()> {
-        if self.mem.media().holes().is_some() {
+        if self.mem.media().holes().is_some() && !self.is_filled_later() {
             // A store into a hole would kill the process if the file system is full.
             self.mem.preallocate(&[(slab_at(slab.slab), SLAB)])?;
         }

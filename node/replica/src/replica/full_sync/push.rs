@@ -71,9 +71,15 @@ impl Replica {
     ) -> Result<u64, ReceiveError> {
         let head = Head::decode(head).map_err(|error| ReceiveError::Failed(error.to_string()))?;
         let head = if shares_ram(&self.pool) { head.sparse(reserve_bytes) } else { head };
-        let made_space =
-            if self.receiver.has_begun(id) { Ok(()) } else { self.make_space_for(&head).await };
-        match (self.receiver.begin(id, head, &self.pool), made_space) {
+        let is_new = !self.receiver.has_begun(id);
+        let made_space = if is_new { self.make_space_for(&head).await } else { Ok(()) };
+        let begun = self.receiver.begin(id, head, &self.pool);
+        if let Some(fill) = self.receiver.filler(id).filter(|_| is_new) {
+            // Its own thread, since applying an entry must not wait behind it. Without one, the
+            // chunks allocate their pages.
+            drop(cairn_host::threads::named("cairn-fill").spawn(fill));
+        }
+        match (begun, made_space) {
             (Err(ReceiveError::Failed(why)), Err(kept)) => {
                 Err(ReceiveError::Failed(format!("{why}; the old pool is kept: {kept}")))
             }

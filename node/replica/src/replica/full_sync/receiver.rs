@@ -94,6 +94,14 @@ impl Receiver {
         Ok(next_chunk)
     }
 
+    /// Returns the [filler](Import::filler) of a transfer.
+    pub(super) fn filler(&self, id: TransferId) -> Option<impl FnOnce() + Send + use<>> {
+        match &*self.transfer.lock() {
+            Some((own, Phase::Receiving(import))) if *own == id => import.filler(),
+            _ => None,
+        }
+    }
+
     /// Stores a chunk. Returns the number of the next one.
     pub(super) fn put(
         &self,
