@@ -4,6 +4,7 @@ import statistics
 import subprocess
 import tempfile
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,8 @@ from timeline import add_nodes, fill, follow
 
 REQUESTS = 600_000
 ROUNDS = 5
-LOAD = f"redis-benchmark -q -t set -d 100 -r 100000 -P 16 -c 50 -n {REQUESTS}"
+KEYS = 100_000
+LOAD = f"redis-benchmark -q -t set -d 100 -P 16 -c 50 -n {REQUESTS}"
 
 
 def with_direct_port(directory: Path, options: kit.Options, **arguments: Any) -> kit.Node:
@@ -26,30 +28,38 @@ def rate(nodes: list[kit.Node], *words: object) -> float:
     return REQUESTS / (sum(kit.cpu_seconds(node.pid) for node in nodes) - before)
 
 
+def fix_shards(cluster: kit.Cluster) -> int:
+    """Keep the shards that `auto` has chosen, delete the data, and return their number."""
+    follow(cluster)
+    shards = len(cluster.status()["shards"]) - 1
+    cluster.leader().call("CAIRN.CLUSTER", "SHARDS", shards)
+    cluster.leader().call("FLUSHALL")
+    return shards
+
+
 def main() -> None:
     with ExitStack() as stack:
 
-        def start() -> kit.Cluster:
+        def start(nodes: int) -> kit.Cluster:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
-            cluster = kit.Cluster(directory, 3, {"memory": "96mb"}, node=with_direct_port)
-            return stack.enter_context(cluster)
+            options = {"memory": "96mb", "replicas": 3}
+            return stack.enter_context(kit.Cluster(directory, nodes, options, node=with_direct_port))
 
-        three, six = start(), start()
-        # Full nodes make `auto` choose the shards, and a fixed number keeps them.
-        fill(six.leader(), "old")
-        add_nodes(six, with_direct_port)
-        follow(six)
-        shards = len(six.status()["shards"]) - 1
-        six.leader().call("CAIRN.CLUSTER", "SHARDS", shards)
-        six.leader().call("FLUSHALL")
-        direct_port = six.nodes[0].options["direct-port"]
-        loads = {
-            "three nodes, one shard": lambda: rate(three.nodes, "-p", three.leader().port),
-            f"six, {shards} shards, cluster client": lambda: rate(
-                six.nodes, "-p", direct_port, "--cluster"
-            ),
-            f"six, {shards} shards, plain client": lambda: rate(six.nodes, "-p", six.nodes[0].port),
-        }
+        three, six, grown = start(3), start(6), start(3)
+        plain = ("-r", KEYS, "-p", three.leader().port)
+        loads = {"three nodes, one shard": partial(rate, three.nodes, *plain)}
+        fill(six.leader(), "old", keys_max=75_000)
+        fill(grown.leader(), "old")
+        add_nodes(grown, with_direct_port)
+        for name, cluster in {"six": six, "three full and three new": grown}.items():
+            shards, first = fix_shards(cluster), cluster.nodes[0]
+            # A cluster client draws this many keys for each shard.
+            direct = ("-r", KEYS // shards, "-p", first.options["direct-port"], "--cluster")
+            plain = ("-r", KEYS, "-p", first.port)
+            for client, words in {"cluster": direct, "plain": plain}.items():
+                loads[f"{name}, {shards} shards, {client} client"] = partial(
+                    rate, cluster.nodes, *words
+                )
         rounds = [[load() for load in loads.values()] for _ in range(1 + ROUNDS)][1:]
         kit.check(not three.status()["shards"][1:], "three nodes were sharded")
     for at, name in enumerate(loads):

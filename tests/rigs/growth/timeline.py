@@ -2,6 +2,7 @@
 
 import argparse
 import itertools
+import math
 import tempfile
 import threading
 import time
@@ -33,15 +34,15 @@ MILESTONES: dict[str, Callable[[Any], bool]] = {
 }
 
 
-def fill(node: kit.Node, prefix: str) -> int:
-    """Write until the first refusal, and return the number of keys."""
+def fill(node: kit.Node, prefix: str, keys_max: float = math.inf) -> int:
+    """Write until the first refusal or `keys_max`, and return the number of keys."""
     keys = 0
     with kit.Connection(node.port) as connection:
         while True:
             batch = [("SET", f"{prefix}:{keys + at}", VALUE) for at in range(BATCH_KEYS)]
             accepted = connection.pipeline(batch, raises=False).count(b"OK")
             keys += accepted
-            if accepted < BATCH_KEYS:
+            if accepted < BATCH_KEYS or keys >= keys_max:
                 return keys
 
 

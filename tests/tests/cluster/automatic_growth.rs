@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
+use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::json;
 
@@ -107,7 +108,7 @@ fn nothing_is_sharded_that_would_lose_a_feature() {
     tool(address, "rebalance");
     await_advice(address, "cannot use the others: database 1 has snapshots, branches or rules");
     assert_has(&tool(address, "status"), "Sharded databases: none.");
-    assert_eq!(data_shards(address).len(), 9, "more would gain nothing");
+    assert_eq!(data_shards(address).len(), 3, "more would gain nothing");
     assert_eq!(ask(address, "CAIRN.IN 1 DBSIZE"), keys.to_string());
     assert_eq!(ask(address, "CAIRN.DB ROLLBACK kept"), "OK");
 }
@@ -172,7 +173,7 @@ fn a_database_that_grows_too_large_is_sharded_later() {
     let cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
     let address = cluster.node(0).address();
     fill(address, 0, "key", 400);
-    await_sharded(address, 9, TIMEOUT);
+    await_sharded(address, 3, TIMEOUT);
     call_ok(address, &["FLUSHALL"]);
     let keys = fill(address, 5, "key", 450);
     await_databases(address, &[5]);
@@ -188,7 +189,7 @@ fn database_0_stays_whole_until_it_is_too_large() {
     let address = cluster.node(0).address();
     let small = fill(address, 0, "small", 20);
     fill(address, 1, "key", 400);
-    await_sharded(address, 9, TIMEOUT);
+    await_sharded(address, 3, TIMEOUT);
     assert_has(&tool(address, "status"), "Sharded databases: 1.");
     call_ok(address, &["CAIRN.IN", "1", "FLUSHDB"]);
     let large = fill(address, 0, "large", 420);
@@ -211,6 +212,60 @@ fn values_too_large_to_pass_between_shards_are_noticed() {
     call_ok(address, &["SETRANGE", "large", "20000000", "end"]);
     call_ok(address, &["RENAME", "large", "other"]);
     assert_eq!(rejected(), json!({"0": ["RENAME"]}));
+    call_ok(address, &["EVAL", "return redis.call('COPY', 'other', 'copy')", "0"]);
+    assert_eq!(rejected(), json!({"0": ["COPY", "RENAME"]}));
+}
+
+#[test]
+#[ignore = "slow"]
+fn counts_stay_right_while_a_database_is_sharded_and_made_whole() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let (address, mut connection) = (node.address(), node.connect());
+    tool(address, "shards 3 --databases 1");
+    connection.say("SELECT 1");
+    connection.say("FT.CREATE i SCHEMA t TAG");
+    (0..500).for_each(|at| drop(connection.say(&format!("HSET h{at} t x"))));
+    std::thread::scope(|scope| {
+        let steps = ["unshard-db 1", "shard-db 1 --yes"].into_iter().cycle().take(6);
+        let changes = scope.spawn(|| steps.for_each(|step| drop(tool(address, step))));
+        while !changes.is_finished() {
+            let info = connection.say("CAIRN.DB INFO");
+            assert_eq!(info.field("keys").and_then(Reply::int), Some(500), "{info:?}");
+            let found = connection.say("FT.SEARCH i @t:{x} LIMIT 0 0");
+            assert_eq!(found, Reply::List(b'*', Some(vec![Reply::Line(b':', b"500".into())])));
+        }
+    });
+}
+
+#[test]
+fn a_rare_command_on_a_busy_connection_is_noticed() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).start();
+    let mut connection = node.connect();
+    let mut send = |commands: &[&str]| {
+        commands.iter().for_each(|command| drop(connection.say(command)));
+    };
+    (0..100).for_each(|_| send(&["MGET a b", "MULTI", "SET a 1", "RENAME a b", "EXEC"]));
+    assert_eq!(layout(node.address())["cross_slot_commands"], json!({}));
+    send(&["SWAPDB 1 2", "MULTI", "SET a 1", "FT.SEARCH index *", "EXEC"]);
+    assert_eq!(layout(node.address())["cross_slot_commands"], json!({"0": ["EXEC", "SWAPDB"]}));
+}
+
+// Promise: operations/scaling.md#shrink-a-cluster
+#[test]
+#[ignore = "slow"]
+fn a_drain_splits_shards_that_are_too_large_for_the_other_nodes() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
+    let address = cluster.node(0).address();
+    let mut keys = fill(address, 0, "key", 400);
+    await_sharded(address, 3, TIMEOUT);
+    keys += fill(address, 0, "more", 400);
+    let leaving = layout(address)["nodes"][2]["node"].to_string();
+    tool(address, &format!("drain {}", leaving.trim_matches('"')));
+    assert_eq!(data_shards(address).len(), 6);
+    assert_eq!(ask(address, "DBSIZE"), keys.to_string());
 }
 
 // Promise: operations/scaling.md#grow-a-cluster
@@ -242,7 +297,7 @@ fn an_existing_cluster_keeps_its_setting_until_it_is_told() {
     assert_eq!(layout(address)["is_auto"], false);
     assert_has(&tool(address, "shards auto"), "resharding is complete");
     assert_eq!(layout(address)["sharded_databases"], json!([1]));
-    assert_has(&tool(address, "shards 9"), "stays at 9");
+    assert_has(&tool(address, "shards 3"), "stays at 3");
     // A follower shows the map once it has applied it.
     assert!(eventually(TIMEOUT, || layout(address)["is_auto"] == false));
 }

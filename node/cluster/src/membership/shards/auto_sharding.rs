@@ -3,11 +3,15 @@
 //! Each replica costs CPU and RAM, and each shard divides the clients' pipelines. So there are as
 //! few as let placement fill the nodes evenly.
 
+use std::iter::repeat_n;
+
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
+use super::advice::{large_whole_databases, unplaced_bytes};
 use super::plan::{ClusterView, shard_count};
+use super::reshard;
 use crate::membership::placement::{self, Balance, ClusterState, Replicas, final_balance};
 
 /// Memory is short from this fill on, which leaves time to move the data.
@@ -21,7 +25,7 @@ const SKEW_MAX: f64 = 1.085;
 /// A split that misses that aim must still divide the fullest node's data by this much. The skew would
 /// not do: it counts empty shards too, so more of them always reduce it.
 const GAIN_MIN: f64 = 1.03;
-/// The replicas that a node holds at least, and that the smallest holds at most.
+/// The replicas that a node starts with if fewer would not be even, and that the smallest holds at most.
 const REPLICAS_PER_NODE: (u64, u64) = (3, 20);
 
 /// Whether data of this size leaves too little of a limit.
@@ -45,20 +49,29 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
     let (current, capacities) = (shard_count(map), seen.capacities());
     let (nodes, replicas) = (capacities.len() as u64, u64::from(map.replicas.max(1)));
     let Some(smallest_bytes) = capacities.iter().min() else { return current };
+    if !map.draining.is_empty() && current > 0 && unplaced_bytes(map, seen) > 0 {
+        return count_for_drain(map, seen).unwrap_or(current);
+    }
     if nodes <= replicas {
         return 1;
     }
     // One tiny node must not multiply the replicas on all others.
     let capacity_bytes = capacities.iter().fold(0, |sum, bytes| bytes.saturating_add(sum));
     let small_nodes = capacity_bytes / (capacity_bytes / nodes / 2).max(*smallest_bytes);
-    let [fewest, most] = [REPLICAS_PER_NODE.0 * nodes, REPLICAS_PER_NODE.1 * small_nodes]
-        .map(|all| (all.div_ceil(replicas) as usize).min(SHARDS_MAX));
+    let count_for = |all_replicas: u64| (all_replicas.div_ceil(replicas) as usize).min(SHARDS_MAX);
+    let most = count_for(REPLICAS_PER_NODE.1 * small_nodes);
+    let even_from = |least: usize, capacities: &[u64]| {
+        let enough = count_for(REPLICAS_PER_NODE.0 * capacities.len() as u64).max(least);
+        (least..enough).find(|count| is_even(*count, replicas, capacities)).unwrap_or(enough)
+    };
     if current == 0 && seen.joining > 0 {
-        // They take whole replicas afterward.
-        let all = REPLICAS_PER_NODE.0 * (nodes + seen.joining as u64);
-        return (all.div_ceil(replicas) as usize).min(SHARDS_MAX);
+        // They take whole replicas afterward. Until then, no member may hold every shard.
+        let joining = repeat_n(capacity_bytes / nodes, seen.joining);
+        let all = Vec::from_iter(capacities.iter().copied().chain(joining));
+        return even_from(nodes.div_ceil(nodes - replicas) as usize, &all);
     }
-    let bytes: u64 = map.shards.keys().chain([&ShardId::FIRST]).map(|it| seen.bytes(*it)).sum();
+    let fewest = even_from(2, &capacities);
+    let bytes = total_bytes(map, seen);
     let is_sparse = (bytes as f64) * (replicas as f64) < MERGE_FILL * capacity_bytes as f64;
     if current > most || current > fewest && is_sparse {
         return fewest;
@@ -71,6 +84,16 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
     let balance = |parts| balance_after_split(&situation, &parents, parts);
     let (count, now) = (parents.len().max(1), balance(1));
     let (is_needed, mut best) = (now.fullest >= SHORT_FILL, (1, now));
+    if is_needed && current > 0 && best.1.skew > SKEW_MAX {
+        // A few more shards may do, where dividing each would at least double them.
+        let more = even_from(current, &capacities) - current;
+        if more > 0
+            && is_even(current + more, replicas, &capacities)
+            && reshard::split_evenly(map, seen, more).is_ok_and(|even| even.is_some())
+        {
+            return current + more;
+        }
+    }
     if is_needed {
         for parts in fewest.div_ceil(count).max(2)..=most / count {
             if best.1.skew <= SKEW_MAX {
@@ -83,6 +106,33 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
         }
     }
     current.max(fewest * usize::from(current == 0)) * best.0
+}
+
+/// Returns the number of shards with which the data would fit on the nodes that are not draining.
+pub(super) fn count_for_drain(map: &ShardMap, seen: &ClusterView) -> Option<usize> {
+    let (current, capacities) = (shard_count(map), seen.capacities());
+    let replicas = u64::from(map.replicas.max(1));
+    let bytes = total_bytes(map, seen);
+    let has_space = SKEW_MAX * (bytes * replicas) as f64 <= capacities.iter().sum::<u64>() as f64;
+    let most = (REPLICAS_PER_NODE.1 * capacities.len() as u64 / replicas) as usize;
+    let mut counts = (1..=most).map(|parts| parts * current).take_while(|count| *count <= most);
+    let is_possible = has_space
+        && !seen.has_snapshots(map)
+        && map.groups().all().iter().all(|group| !group.is_total())
+        && large_whole_databases(map, seen).is_empty();
+    counts.find(|count| is_possible && is_even(*count, replicas, &capacities))
+}
+
+fn total_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
+    map.shards.keys().chain([&ShardId::FIRST]).map(|shard| seen.bytes(*shard)).sum()
+}
+
+/// Whether `count` shards of equal size can fill the nodes evenly.
+fn is_even(count: usize, replicas: u64, capacities: &[u64]) -> bool {
+    let all_replicas = count as u64 * replicas;
+    let all_bytes: f64 = capacities.iter().map(|bytes| *bytes as f64).sum();
+    let most = |bytes: &u64| (SKEW_MAX * all_replicas as f64 * *bytes as f64 / all_bytes) as u64;
+    capacities.iter().map(|bytes| most(bytes).min(count as u64)).sum::<u64>() >= all_replicas
 }
 
 /// A shard that may split.

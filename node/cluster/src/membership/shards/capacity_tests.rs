@@ -141,14 +141,14 @@ fn full_clusters_grow_into_nine_tenths_of_their_memory_and_shrink_back() {
 #[test]
 fn shards_split_only_if_that_adds_memory_which_is_needed() {
     let mut model = Model::new(3, &[2; 3]);
-    for (nodes, shards) in [(6, 6), (9, 6), (12, 12)] {
+    for (nodes, shards) in [(6, 2), (9, 3), (12, 4)] {
         model.grow(nodes, &[2]);
         assert_eq!(model.map.shards.len(), shards, "{nodes} nodes");
     }
     model.slot_bytes /= 2;
     model.capacities.push(2 * GIB);
     model.follow_data();
-    assert_eq!(model.map.shards.len(), 12, "half of the memory is free");
+    assert_eq!(model.map.shards.len(), 4, "half of the memory is free");
     model.slot_bytes /= 4;
     model.map.draining.extend((3..13).map(NodeId));
     model.settle();
@@ -156,6 +156,38 @@ fn shards_split_only_if_that_adds_memory_which_is_needed() {
     assert_eq!(model.map.shards.len(), 1);
     model.map.draining.clear();
     model.grow(13, &[2]);
+}
+
+#[test]
+fn a_first_split_suits_the_members_and_the_nodes_that_wait() {
+    let model = Model::new(3, &[2; 4]);
+    for (joining, shards) in [(0, 4), (1, 5), (2, 4), (5, 6)] {
+        let seen = ClusterView { joining, ..model.view() };
+        assert_eq!(auto_sharding::wanted_count(&model.map, &seen), shards, "{joining} wait");
+    }
+}
+
+// Promise: operations/scaling.md#shrink-a-cluster
+#[test]
+fn shards_split_if_they_are_too_large_for_the_nodes_that_stay() {
+    for (percent, fits) in [(70, true), (90, false)] {
+        let mut model = Model::new(3, &[2; 3]);
+        model.grow(6, &[2]);
+        model.slot_bytes = model.slot_bytes * percent / 100;
+        model.map.draining.insert(NodeId(5));
+        let seen = model.view();
+        assert!(advice::unplaced_bytes(&model.map, &seen) > 0);
+        assert_eq!(auto_sharding::count_for_drain(&model.map, &seen).is_some(), fits);
+        model.follow_data();
+        let is_drained = model.map.shards.values().all(|it| !it.nodes.contains(&NodeId(5)));
+        assert_eq!(is_drained, fits);
+    }
+}
+
+#[test]
+fn nodes_that_are_added_one_by_one_are_all_used() {
+    let mut model = Model::new(3, &[2; 3]);
+    (4..=12).for_each(|nodes| model.grow(nodes, &[2]));
 }
 
 // Promise: operations/scaling.md#large-clusters

@@ -344,10 +344,7 @@ impl ShardManager {
         };
         // Keys would move twice during a drain, and the previous release would undo a merge.
         let may_merge = map.draining.is_empty() && self.shards.runs_scripts_across();
-        // Each shard must have reported its size, and its snapshots since the last operation.
-        let is_known = |shard: &ShardId| {
-            seen.working(*shard).is_some_and(|led| led.revision >= map.committed.revision)
-        };
+        let is_known = |shard: &ShardId| seen.is_current(map, *shard);
         let is_due = wanted > count || wanted < count && may_merge;
         if is_due && (map.operation.is_some() || !map.shards.keys().all(is_known)) {
             return None;
@@ -598,9 +595,7 @@ impl ShardManager {
         let (start, mut backoff) = (self.now(), Backoff::fast());
         loop {
             let seen = self.cluster_view(&map);
-            let lags = |shard: &ShardId| {
-                seen.working(*shard).is_some_and(|it| it.revision < map.committed.revision)
-            };
+            let lags = |it: &ShardId| seen.working(*it).is_some() && !seen.is_current(&map, *it);
             if !needs_all || !map.shards.keys().any(lags) || self.now() - start > STATUS_TIMEOUT {
                 return Ok((map, seen));
             }
@@ -764,7 +759,11 @@ impl ShardManager {
                 1 => "add a node or delete data",
                 _ => "add a node, delete data, or have fewer replicas with CAIRN.CLUSTER REPLICAS",
             };
-            self.check_space(map, remedy)?;
+            // `auto` splits shards that are too large for the other nodes.
+            let finer = auto_sharding::count_for_drain(map, &self.cluster_view(map));
+            if !self.is_auto(map) || finer.is_none_or(|count| count <= plan::shard_count(map)) {
+                self.check_space(map, remedy)?;
+            }
         }
         Ok(format!("node {node} is being drained"))
     }

@@ -51,9 +51,7 @@ fn smallest_capacity(seen: &ClusterView) -> u64 {
 /// Checks that keys can start to migrate now.
 fn check_idle(map: &ShardMap, seen: &ClusterView) -> Result<(), String> {
     reshard::check_idle(map, seen)?;
-    // Each shard must have reported its snapshots since the last operation.
-    let is_known =
-        |shard| seen.working(shard).is_some_and(|it| it.revision >= map.committed.revision);
+    let is_known = |shard| seen.is_current(map, shard);
     match () {
         () if seen.has_snapshots(map) => {
             Err("there are snapshots, which block key migration: drop them first".to_owned())
@@ -79,7 +77,7 @@ impl ShardManager {
         loop {
             self.sleep(POLL_INTERVAL).await;
             for router in self.shards.local().iter().filter(|it| it.replica().leads()) {
-                let scripts = router.replica().read_data().script_samples.take();
+                let scripts = router.replica().read_data().command_samples.take();
                 for keys in scripts {
                     self.shards
                         .note_used_together(&mut keys.iter().map(|(db, key)| (*db, &key[..])));

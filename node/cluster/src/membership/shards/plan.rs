@@ -33,6 +33,11 @@ impl ClusterView {
         self.led.get(&shard).filter(|led| !led.is_quorum_lost)
     }
 
+    /// Whether a shard has reported its size and its snapshots since the last operation.
+    pub fn is_current(&self, map: &ShardMap, shard: ShardId) -> bool {
+        self.working(shard).is_some_and(|led| led.revision >= map.committed.revision)
+    }
+
     /// Returns a shard's last reported size.
     pub fn bytes(&self, shard: ShardId) -> u64 {
         self.led.get(&shard).map_or(0, |led| led.bytes)

@@ -32,7 +32,12 @@ pub(super) fn reshard(map: &mut ShardMap, seen: &ClusterView, count: usize) -> R
     })
 }
 
-fn split(map: &mut ShardMap, seen: &ClusterView, more: usize) -> Result<(), String> {
+/// Returns the map with `more` shards that take equal shares, if the nodes have the space.
+pub(super) fn split_evenly(
+    map: &ShardMap,
+    seen: &ClusterView,
+    more: usize,
+) -> Result<Option<ShardMap>, String> {
     let (mut situation, existing) = (seen.placement_state(map), map.shards.len() as u64);
     for shard in situation.shards.values_mut() {
         shard.bytes = shard.bytes / (existing + more as u64) * existing;
@@ -43,7 +48,11 @@ fn split(map: &mut ShardMap, seen: &ClusterView, more: usize) -> Result<(), Stri
     }
     let mut assigned = even.clone();
     assigned.rebalance();
-    if fits(&assigned, &after_migrations(map, seen)) {
+    Ok(fits(&assigned, &after_migrations(map, seen)).then_some(even))
+}
+
+fn split(map: &mut ShardMap, seen: &ClusterView, more: usize) -> Result<(), String> {
+    if let Some(even) = split_evenly(map, seen, more)? {
         *map = even;
         return Ok(());
     }
