@@ -9,7 +9,7 @@ use cairn_engine::{Estimate, StagedOps, encode_drop_stages, encode_stage};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, op_chunks, operations};
 
-use super::admission::add_reservations;
+use super::reservations::add_reservations;
 use super::{Proposer, propose};
 use crate::batch::oversized::stage_id;
 use crate::batch::{Batch, Submission};

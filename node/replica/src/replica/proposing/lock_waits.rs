@@ -11,7 +11,6 @@ use cairn_engine::{Engine, LockName, Locks, UnitsChange};
 use cairn_host::metrics::Counter;
 use cairn_protocol::Cause;
 use cairn_protocol::transaction::{Step, StepKind, TransactionId};
-use parking_lot::MutexGuard;
 
 use super::Proposer;
 use crate::batch::merge::LOCKED;
@@ -42,14 +41,8 @@ pub(super) enum LockConflict {
 }
 
 impl LockConflict {
-    /// Parks or rejects the submission, whose batch is `batch`.
-    pub(super) fn settle(
-        self,
-        replica: &Replica,
-        submission: &Arc<Submission>,
-        batch: MutexGuard<'_, Batch>,
-    ) {
-        drop(batch);
+    /// Parks or rejects the submission, whose batch must not be locked.
+    pub(super) fn settle(self, replica: &Replica, submission: &Arc<Submission>) {
         match self {
             LockConflict::Waits => replica.queue.park(Arc::clone(submission)),
             LockConflict::Fails(text) => refuse(submission, &text),

@@ -9,7 +9,9 @@ mod large_argument_fast_path;
 mod large_entry;
 mod lock_waits;
 mod no_op_writes;
+mod reservations;
 mod scheduling;
+mod space;
 mod speculation;
 
 use std::borrow::Cow;

@@ -22,8 +22,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 impl Proposer {
     /// Returns whether the first batch of an entry is worth executing speculatively.
-    #[inline]
-    pub(super) fn may_skip_log(&self, replica: &Replica, batch: &Batch) -> bool {
+    fn may_skip_log(&self, replica: &Replica, batch: &Batch) -> bool {
         // The client's node has already checked, so a blocking command's first attempt rarely finds
         // data.
         let is_likely = batch.first_attempt().is_some()
@@ -34,6 +33,9 @@ impl Proposer {
     /// Takes over the submission if it changes nothing. Otherwise leaves it untouched and returns
     /// false.
     pub(super) fn skip_log(&mut self, replica: &Replica, submission: &Arc<Submission>) -> bool {
+        if !self.may_skip_log(replica, &submission.batch()) {
+            return false;
+        }
         let lease = replica.raft.lease();
         if lease.is_none() && replica.established_term().is_none() {
             return false;

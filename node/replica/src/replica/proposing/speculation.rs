@@ -181,7 +181,8 @@ impl Proposer {
                 continue;
             }
             if let Some(conflict) = self.lock_conflict(replica, held.engine, &mut batch) {
-                conflict.settle(replica, &submission, batch);
+                drop(batch);
+                conflict.settle(replica, &submission);
                 continue;
             }
             if batch.guard().is_some_and(|guard| self.is_watch_broken(replica, guard, &submissions))
