@@ -244,7 +244,7 @@ fn assert_layers(src: &str, house: &str, floors: &str) {
 #[test]
 fn the_engine_imports_downwards() {
     let floors = "recorded_replies base values observe query index keyspace search commands entry capacity maintenance \
-                  dry_run transfer script_tests";
+                  speculation transfer script_tests";
     assert_layers("node/engine/src", "", floors);
 }
 

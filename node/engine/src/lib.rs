@@ -13,7 +13,6 @@
 mod base;
 mod capacity;
 mod commands;
-mod dry_run;
 mod entry;
 mod index;
 mod keyspace;
@@ -25,6 +24,7 @@ mod recorded_replies;
 #[cfg(test)]
 mod script_tests;
 mod search;
+mod speculation;
 mod transfer;
 mod values;
 
@@ -56,10 +56,6 @@ pub use commands::internal::{
 pub use commands::keys::{MergedPage, merge_scan_parts, parse_slots_reply, scan_slot};
 pub use commands::snapshots::{check_create, check_rollback};
 pub use commands::sort::looked_up_keys;
-pub use dry_run::{
-    AS_EVALUATED, DirectEnv, DryRun, NOT_LOCAL, PermissionCheck, ScriptEnv, ScriptPermissions,
-    ScriptRequest, Scripts, cached_scripts, library_codes, may_be_poll, stored_script_names,
-};
 pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
 pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};
 pub use entry::command_limits::{CommandLimits, TimeLimits, TimeRules};
@@ -109,6 +105,11 @@ pub use search::answer::Pages;
 pub use search::distributed::{DistributedSearch, SearchProgress};
 pub use search::index_lookup::IndexSurvey;
 pub use search::verify_indexes::{IndexReport, check_indexes};
+pub use speculation::{
+    AS_EVALUATED, DirectEnv, NOT_LOCAL, PermissionCheck, ScriptEnv, ScriptPermissions,
+    ScriptRequest, Scripts, Speculation, cached_scripts, library_codes, may_be_poll,
+    stored_script_names,
+};
 pub use transfer::migration::{
     Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };

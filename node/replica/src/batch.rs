@@ -9,7 +9,6 @@ mod accessed_databases;
 pub mod codec;
 mod cross_shard;
 pub(crate) mod dedup_ids;
-pub mod dry_run;
 mod execute;
 pub mod forwarded_reply;
 pub mod merge;
@@ -17,6 +16,7 @@ mod order;
 pub mod oversized;
 pub mod replies;
 mod script_reads;
+pub mod speculation;
 pub(crate) mod tenant_limits;
 
 use std::borrow::Cow;
@@ -42,10 +42,10 @@ use cairn_protocol::transaction;
 use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::dry_run::{BatchBody, DryRunBuffers, RecordedReplies, SpeculationState};
 pub(crate) use self::execute::BatchProgress;
 pub use self::replies::ExecutedCommand;
 pub use self::script_reads::{ReadHook, ReadTracker};
+use self::speculation::{BatchBody, RecordedReplies, SpeculationBuffers, SpeculationState};
 use cairn_raft::runtime::Instant;
 
 use self::tenant_limits::TenantState;
@@ -63,8 +63,8 @@ enum Source {
     Read,
     /// In `raw`: a finished reply.
     Raw,
-    /// In `writes`: the effects of a script's dry run, if any. Its reply is already known.
-    DryRun,
+    /// In `writes`: the effects of a script's speculation, if any. Its reply is already known.
+    Speculation,
 }
 
 /// One command of a batch.
@@ -133,17 +133,17 @@ pub struct Batch {
     estimate: Option<Estimate>,
     /// Mean idle time of the keys that the batch evicts.
     pub(super) victims_idle_ms: u64,
-    /// The client's original commands, saved when scripts had a dry run.
+    /// The client's original commands, saved when scripts had a speculation.
     sent: Option<BatchBody>,
-    /// The replies recorded in the scripts' dry run.
+    /// The replies recorded in the scripts' speculation.
     told: RecordedReplies,
-    spare: DryRunBuffers,
+    spare: SpeculationBuffers,
     /// Total time of its speculative executions, including discarded ones.
     speculation_nanos: u64,
     /// The tenant that sent it, if any.
     tenant: Option<TenantState>,
     /// The request for speculative execution, and its result.
-    trial: SpeculationState,
+    speculation: SpeculationState,
     /// Receives the keys that its scripts read.
     note_read: Option<ReadHook>,
     /// Its transaction's WATCH precondition.
@@ -525,7 +525,7 @@ impl Batch {
         std::mem::take(&mut self.delivery_attempts).iter().for_each(|tried| tried.fail(text));
         self.is_unlogged = true;
         self.note_read.iter().for_each(ReadHook::mark_complete);
-        self.undo_dry_run();
+        self.undo_speculation();
         self.replies.clear();
         self.deferred.clear();
         self.misrouted = Misrouted::default();
@@ -628,10 +628,10 @@ impl Batch {
 
     /// Like [`Self::take_replies`], but discards the replies.
     pub fn clear(&mut self) -> Effects {
-        let is_tried = self.trial.is_required || self.sent.is_some();
+        let is_tried = self.speculation.is_required || self.sent.is_some();
         if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
-            self.undo_dry_run();
-            self.trial = SpeculationState::default();
+            self.undo_speculation();
+            self.speculation = SpeculationState::default();
             (self.note_read, self.tenant, self.speculation_nanos) = (None, None, 0);
         }
         self.steps.clear();
@@ -771,7 +771,7 @@ impl Submission {
     pub(crate) fn end(&self, outcome: SubmissionOutcome) {
         let mut batch = self.batch();
         batch.release_deliveries(outcome);
-        batch.undo_dry_run();
+        batch.undo_speculation();
         drop(batch);
         *self.outcome.lock() = outcome;
         self.finish();

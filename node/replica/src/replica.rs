@@ -7,7 +7,7 @@
 //! With a file, the log thread reports durable entries in order and wakes one waiter to drive. A
 //! background thread drives timers and other work that no client waits for.
 //!
-//! A write passes three parts, each with private state: [`scripting`] dry-runs scripts,
+//! A write passes three parts, each with private state: [`scripting`] runs scripts speculatively,
 //! [`proposing`] builds the entry, and [`applying`] applies it. They share the Raft [`group`], the
 //! [`pool`], the [`queue`], the entries [in flight](in_flight) and the apply [`apply_progress`], none of
 //! which knows the replica. `Replica`'s own methods coordinate several parts.
@@ -386,7 +386,7 @@ impl Replica {
         }
     }
 
-    /// Whether a reader would block for long: an apply is offloaded, or a dry run is in a slow
+    /// Whether a reader would block for long: an apply is offloaded, or a speculation is in a slow
     /// command.
     pub fn is_engine_busy(&self) -> bool {
         self.progress.is_offloaded()

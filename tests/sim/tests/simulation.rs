@@ -346,7 +346,7 @@ fn standalone_node_loses_nothing_under_faults() {
         let plan = |seed| RunPlan { workload, tail_bytes: 0, ..RunPlan::draw(seed) }.standalone();
         counts.extend(run_all(fixed, 2, plan));
     }
-    for path in ["trials kept", "pieces staged in place"] {
+    for path in ["speculations kept", "pieces staged in place"] {
         assert!(counts.contains_key(path), "no run had {path}");
     }
 }

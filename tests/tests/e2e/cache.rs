@@ -318,7 +318,7 @@ fn fill(node: &Node, prefix: &str, count: usize, len: usize, more: &[&str]) {
 // Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
-fn a_large_write_needs_few_dry_runs_and_evicts_little_if_refused() {
+fn a_large_write_needs_few_speculations_and_evicts_little_if_refused() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     fill(&node, "old", 120_000, 100, &[]);
     let (mut conn, value) = (node.connect(), "v".repeat(10_000));

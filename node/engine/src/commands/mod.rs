@@ -56,7 +56,7 @@ const _: () = {
                     Handler::Write(_) | Handler::Transaction | Handler::Records
                 )
             }
-            AnsweredBy::Script => matches!(handler(spec.id), Handler::DryRun),
+            AnsweredBy::Script => matches!(handler(spec.id), Handler::Speculation),
             AnsweredBy::Server | AnsweredBy::Attempt => {
                 matches!(handler(spec.id), Handler::Server)
             }
@@ -77,8 +77,8 @@ pub(crate) enum Handler {
     Transaction,
     /// Uses system records that the engine caches: migration units, the shard map, dedup records.
     Records,
-    /// The shard's leader does a dry run and replicates the effects ([`Scripts`](crate::Scripts)).
-    DryRun,
+    /// The shard's leader does a speculation and replicates the effects ([`Scripts`](crate::Scripts)).
+    Speculation,
     /// Handled by the server, because the command concerns the connection or node rather than the
     /// data.
     Server,
@@ -88,7 +88,7 @@ pub(crate) enum Handler {
 #[inline]
 pub(crate) const fn handler(command: CommandId) -> Handler {
     use CommandId as Id;
-    use Handler::{DryRun, Read, Records, Server, Transaction, Write};
+    use Handler::{Read, Records, Server, Speculation, Transaction, Write};
     match command {
         Id::Get => Read(strings::get),
         Id::Set => Write(strings::set),
@@ -347,7 +347,7 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         | Id::FunctionList
         | Id::FunctionLoad
         | Id::FunctionRestore
-        | Id::InternalAs => DryRun,
+        | Id::InternalAs => Speculation,
         Id::ScriptKill | Id::FunctionKill => Read(script_control::kill),
         Id::FunctionStats => Read(script_control::stats),
 

@@ -172,7 +172,7 @@ impl EntryApplier {
         own.map(|(aborted, _)| aborted.cause.reply()).or_else(spoiled)
     }
 
-    /// Returns the error for the next script if its dry run saw an aborted operation's writes.
+    /// Returns the error for the next script if its speculation saw an aborted operation's writes.
     #[inline]
     pub fn cascading_abort_error(&self, engine: &Engine) -> Option<WireError> {
         engine.aborted_ops.iter().any(|(aborted, _)| aborted.cascades_to(self.position)).then_some(

@@ -408,7 +408,7 @@ impl Engine {
                 };
                 return changed.map_err(|source| Fatal { command: spec.name, source });
             }
-            Handler::DryRun => {
+            Handler::Speculation => {
                 w.error_text("ERR scripts are executed before the log, not by it");
                 return Ok(Effects::default());
             }

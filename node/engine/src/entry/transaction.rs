@@ -21,7 +21,7 @@ pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body]));
 }
 
-/// Appends a transaction with a script's writes. If the leader admitted them in the dry run, they
+/// Appends a transaction with a script's writes. If the leader admitted them in the speculation, they
 /// skip limit checks. An exactly-once script embeds its outcome, which only the leader knows. Both
 /// require engine version 4.
 pub(crate) fn encode_script_writes(
@@ -36,7 +36,7 @@ pub(crate) fn encode_script_writes(
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&words[..count]));
 }
 
-/// Whether a transaction was already admitted in a dry run.
+/// Whether a transaction was already admitted in a speculation.
 pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
     op.argv().get(2) == Some(ADMITTED)
 }

@@ -172,8 +172,8 @@ mod tests {
     use crate::base::compat::ENGINE_VERSION;
     use crate::base::seeded_rng::{OpEnv, SeededRng};
     use crate::commands::test::TestEngine;
-    use crate::dry_run::DryRun;
     use crate::entry::transaction::encode_exec;
+    use crate::speculation::Speculation;
     use crate::values::hashes_and_sets::Members;
 
     const RECORD: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
@@ -289,9 +289,9 @@ mod tests {
                 let at = OpEnv { now_ms: fixture.now_ms(), seed };
                 match draws.below(20) {
                     0 => {
-                        // A script's dry run, which is rolled back.
+                        // A script's speculation, which is rolled back.
                         fixture.engine.begin_speculation(false);
-                        let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
+                        let mut rehearsal = Speculation::new(at, ENGINE_VERSION);
                         let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());
                         let spec = resolve(argv).expect("a command");
                         let done =

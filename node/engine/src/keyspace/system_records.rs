@@ -6,7 +6,7 @@
 //! | artifacts being sealed | `server::connection::async_commands::artifacts` | deleted | local | like staged arguments |
 //! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
 //! | users and settings | `server::acl`, `server::settings` | unchanged | the first | no |
-//! | scripts and functions, except tenants' | `dry_run::scripts` | restored | all | no |
+//! | scripts and functions, except tenants' | `speculation::scripts` | restored | all | no |
 //! | the defaults of named databases | `policies` | unchanged | all | no |
 //! | the bytes of a quota that other shards use | `policies` | restored | per shard | no |
 //! | snapshot and branch numbers | `snapshot_and_branch_ids` | unchanged | per shard | no |

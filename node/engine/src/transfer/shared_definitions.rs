@@ -15,12 +15,12 @@ use crate::base::failure::Fatal;
 use crate::base::seeded_rng::OpEnv;
 use crate::commands::databases::internal::DatabaseChange;
 use crate::commands::script_control::FUNCTION_COUNTS_KEY;
-use crate::dry_run::{DirectEnv, DryRun, ScriptRequest, Scripts, library_names};
 use crate::index::catalogue;
 use crate::keyspace::ownership::is_shardable;
 use crate::keyspace::policies::Defaults;
 use crate::keyspace::system_records::{self, DEFAULTS};
 use crate::search::index_lookup::{IndexSurvey, ResolvedIndex};
+use crate::speculation::{DirectEnv, ScriptRequest, Scripts, Speculation, library_names};
 
 /// Applies a command, and returns its reply.
 fn run(pool: &mut TemporaryPool, id: CommandId, db: u64, argv: Argv<'_>) -> Result<Vec<u8>, Fatal> {
@@ -125,17 +125,17 @@ impl FunctionRecords {
             run(&mut pool, CommandId::Set, Db::STAGE.0, Argv::from(&[b"SET", &name[..], value]))?;
         }
         let (mut scripts, mut reply) = (Scripts::new(interpreter_bytes), Vec::new());
-        let mut dry_run = DryRun::new(OpEnv { now_ms: 0, seed: 0 }, ENGINE_VERSION);
+        let mut speculation = Speculation::new(OpEnv { now_ms: 0, seed: 0 }, ENGINE_VERSION);
         scripts.set_shared(true);
         pool.engine.begin_speculation(false);
         scripts.execute(
             &mut DirectEnv::new(&mut pool.engine),
-            &mut dry_run,
+            &mut speculation,
             request,
             &mut reply,
         )?;
         pool.engine.end_speculation()?;
-        for op in operations(dry_run.operations()).flatten() {
+        for op in operations(speculation.operations()).flatten() {
             run(&mut pool, op.command, op.db, op.argv())?;
         }
         let (after, digest) = (FunctionRecords::of(pool.engine.store().view()), self.digest());

@@ -99,7 +99,7 @@ impl Replica {
         reply
     }
 
-    /// Logs a dry run's operation and keeps the speculative writes instead of applying it.
+    /// Logs a speculation's operation and keeps the speculative writes instead of applying it.
     pub fn keep(&mut self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) {
         self.log.push(self.entry(encode, seed));
         self.index += 1;

@@ -6,7 +6,6 @@
 mod command_table;
 mod compact_encodings;
 mod corruption;
-mod dry_run;
 mod edges;
 mod eviction;
 mod harness;
@@ -21,4 +20,5 @@ mod redis_differential;
 mod request_generator;
 mod resume_after_kill;
 mod space_estimates;
+mod speculation;
 mod zsets;

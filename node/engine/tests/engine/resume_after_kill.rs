@@ -81,7 +81,7 @@ impl Process {
         }
     }
 
-    /// Runs operations and rolls them back, like a script's dry run.
+    /// Runs operations and rolls them back, like a script's speculation.
     fn speculate(&mut self, ops: &[Vec<u8>], now_ms: u64) {
         self.engine.begin_speculation(false);
         let ops = ops.iter().map(|op| OpRef::decode(op).unwrap());

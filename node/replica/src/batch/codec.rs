@@ -25,10 +25,10 @@ use cairn_protocol::resp::{Proto, Writer};
 use cairn_protocol::transaction;
 use cairn_raft::runtime::Instant;
 
-use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
 use super::forwarded_reply::{Answer, Part};
 use super::merge::MERGED_SESSION;
+use super::speculation::holds_scripts;
 use crate::batch::{
     Batch, Misrouted, READS_PER_LOCK, ReadHook, Source, Step, WatchGuard, is_brief, seed_of_read,
     split_off,
@@ -126,8 +126,8 @@ impl Batch {
         let (mut writes, mut reads, mut raw) = (&self.writes[..], &self.reads[..], &self.raw[..]);
         for step in &self.steps {
             let (tag, from) = match step.source {
-                // A dry run's effects are never forwarded.
-                Source::Write | Source::DryRun => (0, &mut writes),
+                // A speculation's effects are never forwarded.
+                Source::Write | Source::Speculation => (0, &mut writes),
                 Source::Read => (1, &mut reads),
                 Source::Raw => (2, &mut raw),
             };
@@ -262,7 +262,7 @@ impl Batch {
                     replies.extend_from_slice(split_off(&mut raw, step.len));
                     upto.raw += step.len as usize;
                 }
-                Source::Write | Source::DryRun => {}
+                Source::Write | Source::Speculation => {}
                 Source::Read => {
                     let bytes = split_off(&mut reads, step.len);
                     upto.reads += step.len as usize;

@@ -116,7 +116,7 @@ impl Batch {
                     self.writes.extend_from_slice(split_off(&mut reads, step.len));
                     (self.write_count, self.logs_reads) = (self.write_count + 1, true);
                 }
-                Source::Raw | Source::DryRun => continue,
+                Source::Raw | Source::Speculation => continue,
             }
             if dedup_id_of(&self.writes[start..]).is_none_or(|once| once.kind == SenderKind::Node) {
                 set_dedup_id(&mut self.writes, start, Some(DedupId { part, ..own }));
@@ -129,7 +129,7 @@ impl Batch {
 
     /// Resets the batch for a retry.
     pub fn reset_for_retry(&mut self) {
-        self.undo_dry_run();
+        self.undo_speculation();
         self.discard_replies();
         self.failed.clear();
         self.split.iter_mut().for_each(Vec::clear);

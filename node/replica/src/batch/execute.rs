@@ -25,7 +25,7 @@ pub(crate) struct BatchProgress {
     steps: usize,
     /// Number of commands in the completed steps.
     commands: usize,
-    /// Number of completed steps that had a dry run.
+    /// Number of completed steps that had a speculation.
     answers: usize,
     /// Completed delivery attempts, and completed operations of the next one.
     delivery_attempts: (usize, usize),
@@ -42,7 +42,7 @@ impl<'a> RemainingBytes<'a> {
     #[inline]
     fn take(&mut self, step: &Step) -> &'a [u8] {
         let bytes = match step.source {
-            Source::Write | Source::DryRun => &mut self.writes,
+            Source::Write | Source::Speculation => &mut self.writes,
             Source::Read => &mut self.reads,
             Source::Raw => &mut self.raw,
         };
@@ -103,7 +103,9 @@ impl Batch {
                 let (engine, bytes) = (turn.engine(), left.take(step));
                 let at = match step.source {
                     Source::Raw => Located::Raw(bytes),
-                    Source::DryRun if bytes.is_empty() || self.told.is_kept => Located::Raw(bytes),
+                    Source::Speculation if bytes.is_empty() || self.told.is_kept => {
+                        Located::Raw(bytes)
+                    }
                     _ => Located::operation_at(engine, bytes, self.located.take()),
                 };
                 keys.extend(at.key());
@@ -117,8 +119,8 @@ impl Batch {
             for located in &located {
                 let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {
-                    _ if step.source == Source::DryRun => {
-                        self.apply_dry_run_step(turn, applying, done, (step, located))?;
+                    _ if step.source == Source::Speculation => {
+                        self.apply_speculation_step(turn, applying, done, (step, located))?;
                     }
                     Located::Raw(reply) => self.replies.extend_from_slice(reply),
                     Located::Operation(op, _)
@@ -235,8 +237,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Applies the writes of a script's dry run, and emits the recorded reply.
-    fn apply_dry_run_step(
+    /// Applies the writes of a script's speculation, and emits the recorded reply.
+    fn apply_speculation_step(
         &mut self,
         turn: &mut WriteGuard<'_>,
         applying: &mut EntryApplier,
@@ -249,7 +251,7 @@ impl Batch {
                 refusal = applying.abort_error(turn.engine(), op);
                 let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
                 turn.after_operation(op.command.spec(), step.len as usize);
-                // Its keys may have migrated since the dry run.
+                // Its keys may have migrated since the speculation.
                 refusal = refusal.or((effects.misrouted > 0).then_some(WireError::WrongShard));
             }
             Located::Raw([]) => {}

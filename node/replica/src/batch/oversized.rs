@@ -41,8 +41,8 @@ impl Batch {
         self.wide = true;
     }
 
-    /// Whether it had a dry run, so that only this node knows its operations.
-    pub(crate) fn has_dry_run(&self) -> bool {
+    /// Whether it had a speculation, so that only this node knows its operations.
+    pub(crate) fn has_speculation(&self) -> bool {
         self.sent.is_some()
     }
 

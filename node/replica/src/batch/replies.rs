@@ -120,7 +120,7 @@ impl Batch {
         let mut ran = Vec::new();
         for step in steps {
             let bytes = match step.source {
-                Source::Write | Source::DryRun => split_off(&mut writes, step.len),
+                Source::Write | Source::Speculation => split_off(&mut writes, step.len),
                 Source::Read => split_off(&mut reads, step.len),
                 Source::Raw => {
                     replies.take(step.silent);
@@ -192,7 +192,7 @@ impl Batch {
                     op: split_off(&mut reads, step.len).to_vec(),
                     writes: false,
                 }),
-                Source::Write | Source::DryRun => {
+                Source::Write | Source::Speculation => {
                     Some(SentCommand::of_logged(split_off(&mut writes, step.len)))
                 }
             });

@@ -48,11 +48,11 @@ pub(super) struct TenantState {
     risk: Risk,
     /// Whether any command may need the entire time limit.
     has_slow_command: bool,
-    /// Whether any command is so large that its dry run needs a worker thread.
+    /// Whether any command is so large that its speculation needs a worker thread.
     is_large: bool,
     /// Whether index maintenance may make any of the commands slow.
     has_index_maintenance: bool,
-    /// Whether the batch needs a dry run on a worker thread, and has already let other batches go
+    /// Whether the batch needs a speculation on a worker thread, and has already let other batches go
     /// first.
     is_late: bool,
     /// Whether the batch was removed from the shard's queue without being executed.
@@ -102,7 +102,7 @@ impl Batch {
         tenant.is_large |=
             risk >= Risk::LONG && last.is_some_and(|step| step.len > LONG_SOURCE_BYTES);
         if risk >= Risk::LONG && !self.scripts && Risk::is_unmeasurable(&op) {
-            self.trial.cut_off(self.steps.len() - 1, CANNOT_SPECULATE);
+            self.speculation.cut_off(self.steps.len() - 1, CANNOT_SPECULATE);
         }
     }
 
@@ -153,7 +153,7 @@ impl Batch {
 
     /// Requires speculative execution within these limits.
     pub(crate) fn limit_to(&mut self, allowance: CommandLimits) {
-        self.trial.is_required |= self.scripts || can_speculate(operations(&self.writes));
+        self.speculation.is_required |= self.scripts || can_speculate(operations(&self.writes));
         if let Some(tenant) = &mut self.tenant {
             tenant.allowance = Some(allowance);
         }
@@ -175,7 +175,7 @@ impl Batch {
         let own = self.steps_that_write().filter(|(_, op)| tenant_of(op) == self.tenant());
         let refused = own.filter(|(_, op)| is_refused(op));
         for step in refused.map(|(behind, _)| behind - 1).collect::<Vec<_>>() {
-            self.trial.cut_off(step, refusal.clone());
+            self.speculation.cut_off(step, refusal.clone());
         }
     }
 
@@ -191,7 +191,7 @@ impl Batch {
     }
 
     /// Marks the batch for return to its tenant's queue, if it belongs to `family` and still needs
-    /// a time-limited dry run. Returns whether it was marked.
+    /// a time-limited speculation. Returns whether it was marked.
     pub(crate) fn mark_requeued(&mut self, family: u64) -> bool {
         let is_untried = self.needs_speculation() && !self.has_deliveries();
         let is_timed = |it: &&mut TenantState| it.family == family && it.allowance.is_some();
@@ -207,12 +207,12 @@ impl Batch {
         self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_dequeued))
     }
 
-    /// Whether the dry run should go straight to a worker thread, without being tried inline.
+    /// Whether the speculation should go straight to a worker thread, without being tried inline.
     pub(crate) fn needs_long_speculation(&self) -> bool {
         self.may_exceed() || self.tenant.as_ref().is_some_and(|it| it.is_late || it.is_large)
     }
 
-    /// Called when the batch needs a dry run on a worker thread. The first call returns its tenant,
+    /// Called when the batch needs a speculation on a worker thread. The first call returns its tenant,
     /// meaning that other batches go first. The second returns `None`.
     pub(crate) fn toggle_late(&mut self) -> Option<u64> {
         let tenant = self.tenant.as_mut()?;
@@ -225,7 +225,7 @@ impl Batch {
         self.tenant.as_ref().filter(|tenant| tenant.is_late).map(|tenant| tenant.family)
     }
 
-    /// Creates the time and reply size budget for one dry run. `hold` is the time limit of an
+    /// Creates the time and reply size budget for one speculation. `hold` is the time limit of an
     /// inline run.
     pub(super) fn meter(&self, hold: Option<Duration>) -> Meter {
         let allowance = self.allowance();

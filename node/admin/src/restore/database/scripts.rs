@@ -7,7 +7,7 @@ use cairn_acl::script_denial;
 use cairn_acl::user::User;
 use cairn_engine::{DirectEnv, ENGINE_VERSION, Engine, OpEnv, PermissionCheck, Scripts};
 use cairn_replica::batch::Batch;
-use cairn_replica::batch::dry_run::{DryRunContext, DryRunEnd};
+use cairn_replica::batch::speculation::{SpeculationContext, SpeculationEnd};
 use cairn_replica::replica::scripting::INTERPRETER_MEMORY_BYTES;
 use cairn_store::Db;
 
@@ -27,16 +27,16 @@ pub(super) fn run(
         checked.map(|()| user.home()).map_err(|denied| script_denial(denied, name, spec, argv))
     };
     engine.begin_speculation(false);
-    let mut with = DryRunContext {
+    let mut with = SpeculationContext {
         scripts: &mut Scripts::new(INTERPRETER_MEMORY_BYTES),
         stage: &mut DirectEnv { engine, permit },
         databases: Db::CLASSIC,
         engine_version: ENGINE_VERSION,
         hold: None,
     };
-    let ended = batch.dry_run(&mut with, at);
+    let ended = batch.speculate(&mut with, at);
     match engine.end_speculation().and(ended).map_err(|error| error.to_string())? {
-        DryRunEnd::Complete => Ok(()),
-        DryRunEnd::Retry | DryRunEnd::TooSlow => Err("its script fails".to_owned()),
+        SpeculationEnd::Complete => Ok(()),
+        SpeculationEnd::Retry | SpeculationEnd::TooSlow => Err("its script fails".to_owned()),
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairn_engine::{
-    AS_EVALUATED, DryRun, Engine, Fatal, NOT_LOCAL, OpEnv, ScriptEnv, ScriptRequest, Scripts,
-    Shortage, TemporaryPool, stored_script_names,
+    AS_EVALUATED, Engine, Fatal, NOT_LOCAL, OpEnv, ScriptEnv, ScriptRequest, Scripts, Shortage,
+    Speculation, TemporaryPool, stored_script_names,
 };
 use cairn_host::clock;
 use cairn_protocol::WireError;
@@ -161,7 +161,8 @@ impl Runner<'_> {
             }
         }
         let at = OpEnv { now_ms: setting.now_us / 1000, seed: setting.seed };
-        let mut dry_run = DryRun::new(at, setting.engine_version).with_clock(setting.now_us);
+        let mut speculation =
+            Speculation::new(at, setting.engine_version).with_clock(setting.now_us);
         let replica = setting.shards.first().replica();
         let mut env = NodeEnv {
             runner: self,
@@ -184,11 +185,11 @@ impl Runner<'_> {
                 note_read: None,
             };
             reply.clear();
-            interpreter.scripts.execute(&mut env, &mut dry_run, &request, reply)?;
+            interpreter.scripts.execute(&mut env, &mut speculation, &request, reply)?;
         }
-        self.run.needs_room |= dry_run.needs_room();
-        self.charge(dry_run.operations().len());
-        self.run.output.published.extend_from_slice(dry_run.operations());
+        self.run.needs_room |= speculation.needs_room();
+        self.charge(speculation.operations().len());
+        self.run.output.published.extend_from_slice(speculation.operations());
         Ok(())
     }
 
@@ -226,7 +227,7 @@ impl NodeEnv<'_, '_> {
 impl ScriptEnv for NodeEnv<'_, '_> {
     fn execute(
         &mut self,
-        _: &mut DryRun,
+        _: &mut Speculation,
         (spec, db, argv): Command<'_>,
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {

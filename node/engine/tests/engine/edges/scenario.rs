@@ -6,8 +6,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_engine::rdb::downgrade::downgrade_payload;
 use cairn_engine::{
-    DirectEnv, DistributedSearch, DryRun, ENGINE_VERSION, OpEnv, PANICKED, ScriptRequest, Scripts,
-    SearchProgress, encode_exec, encode_memory, required_reserve,
+    DirectEnv, DistributedSearch, ENGINE_VERSION, OpEnv, PANICKED, ScriptRequest, Scripts,
+    SearchProgress, Speculation, encode_exec, encode_memory, required_reserve,
 };
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::Group;
@@ -458,7 +458,7 @@ impl Fixture {
     fn run_script(&mut self, spec: &'static Spec, argv: Argv<'_>) -> Vec<u8> {
         let (replica, mut reply) = (&mut self.replica, Vec::new());
         let scripts = self.scripts.get_or_insert_with(|| Scripts::new(4 << 20));
-        let mut rehearsal = DryRun::new(OpEnv { now_ms: NOW_MS, seed: 0 }, ENGINE_VERSION);
+        let mut rehearsal = Speculation::new(OpEnv { now_ms: NOW_MS, seed: 0 }, ENGINE_VERSION);
         let asks = ScriptRequest {
             spec,
             db: Db(0),

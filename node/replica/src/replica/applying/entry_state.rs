@@ -104,7 +104,7 @@ impl<'p> EntryRun<'p> {
     /// Returns whether any of the entry's transactions may hold script writes.
     pub(super) fn may_have_scripts(&self) -> bool {
         let EntrySource::Local(own) = &self.source else { return true };
-        own.entry.submissions.iter().any(|submission| submission.batch().has_dry_run())
+        own.entry.submissions.iter().any(|submission| submission.batch().has_speculation())
     }
 
     /// Completes the submissions once the entry is fully applied.

@@ -48,7 +48,7 @@ pub(super) fn adopt_speculation(
     entry: InFlight,
     dead_bytes: u64,
 ) {
-    replica.executor.cover("trials kept");
+    replica.executor.cover("speculations kept");
     engine.keep_speculation();
     entry.submissions.iter().for_each(|submission| submission.batch().mark_kept());
     let mut run = EntryRun {

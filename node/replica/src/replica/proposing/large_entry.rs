@@ -48,7 +48,9 @@ impl Proposer {
         let count = count + add_reservations(replica, &mut entry);
         let is_long = entry.submissions.last().is_some_and(|last| {
             let batch = last.batch();
-            batch.has_dry_run() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES
+            batch.has_speculation()
+                && batch.staged().is_none()
+                && batch.write_bytes() > RECORD_BYTES
         });
         if !is_long {
             return propose(replica, entry, count);
@@ -64,7 +66,7 @@ impl Proposer {
         while let Some(mut long) = self.long.take() {
             if replica.stop_reason().is_some() || replica.log.disk_full_error().is_some() {
                 replica.has_large_entry.store(false, Ordering::SeqCst);
-                self.discard_dry_runs(replica, long.entry.submissions.into_iter());
+                self.discard_speculations(replica, long.entry.submissions.into_iter());
                 return true;
             }
             let last = Arc::clone(long.entry.submissions.last().expect("it was long"));

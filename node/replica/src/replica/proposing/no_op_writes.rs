@@ -49,11 +49,11 @@ impl Proposer {
         let is_attempt = batch.first_attempt().is_some();
         engine.set_evicts_after(self.evicts_afterwards);
         engine.begin_speculation(false);
-        let dry_run_result = catch_panic(|| match is_attempt {
-            true => batch.dry_run_attempt(&mut engine, at, version),
-            false => batch.dry_run_polls(&mut engine, at, version),
+        let outcome = catch_panic(|| match is_attempt {
+            true => batch.speculate_attempt(&mut engine, at, version),
+            false => batch.speculate_polls(&mut engine, at, version),
         });
-        let mut is_unchanged = dry_run_result.unwrap_or(false);
+        let mut is_unchanged = outcome.unwrap_or(false);
         if let Err(damage) = engine.end_speculation() {
             replica.halt(format!("{damage}; this shard no longer accepts writes"));
             is_unchanged = false;

@@ -1,4 +1,4 @@
-//! The leader executes scripts speculatively and proposes their writes (`cairn_engine::DryRun`).
+//! The leader executes scripts speculatively and proposes their writes (`cairn_engine::Speculation`).
 //!
 //! Speculation starts from the applied state, so scripts wait until nothing is in flight. All
 //! waiting scripts then run in sequence in one speculation and form one entry. The speculation is
@@ -14,7 +14,7 @@ use parking_lot::RwLockWriteGuard;
 
 use super::keep_speculation::{adopt_speculation, log_speculation};
 use super::{MAX_ENTRY_BYTES, MAX_ENTRY_OPS, Proposer, propose};
-use crate::batch::dry_run::{DryRunContext, DryRunEnd};
+use crate::batch::speculation::{SpeculationContext, SpeculationEnd};
 use crate::batch::{BatchProgress, Submission, SubmissionOutcome};
 use crate::eviction;
 use crate::eviction::ProjectedUsage;
@@ -29,7 +29,7 @@ use crate::replica::{Replica, refuse};
 /// Eviction rounds for the scripts at the head of the queue before they get an OOM error.
 const MAX_EVICTION_ROUNDS: u32 = 8;
 
-/// Extra bytes to free beyond what the scripts' dry run needed. This margin doubles with each
+/// Extra bytes to free beyond what the scripts' speculation needed. This margin doubles with each
 /// eviction round.
 const INITIAL_EVICTION_BYTES: u64 = 64 << 10;
 
@@ -123,7 +123,7 @@ impl Proposer {
         None
     }
 
-    /// Builds an entry from a dry run. The data must not have changed since. Scripts that wrote
+    /// Builds an entry from a speculation. The data must not have changed since. Scripts that wrote
     /// nothing need no entry.
     fn finish_speculation(
         &mut self,
@@ -207,25 +207,25 @@ impl Proposer {
             batch.fetch_keys(held.engine);
             let at = OpEnv { seed: at.seed.wrapping_add(written), ..at };
             let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
-            let mut with = DryRunContext {
+            let mut with = SpeculationContext {
                 scripts: &mut scripts,
                 stage: &mut held,
                 databases,
                 engine_version,
                 hold: Some(MAX_LOCK_HOLD),
             };
-            let dry_run_result = batch.dry_run(&mut with, &at);
-            held.stopped = held.stopped.or(match dry_run_result {
-                Ok(DryRunEnd::Retry) => Some(Interruption::Retry),
-                Ok(DryRunEnd::TooSlow) => Some(Interruption::TooSlow),
+            let outcome = batch.speculate(&mut with, &at);
+            held.stopped = held.stopped.or(match outcome {
+                Ok(SpeculationEnd::Retry) => Some(Interruption::Retry),
+                Ok(SpeculationEnd::TooSlow) => Some(Interruption::TooSlow),
                 _ => None,
             });
-            if dry_run_result.is_err() || held.stopped.is_some() {
-                batch.undo_dry_run();
+            if outcome.is_err() || held.stopped.is_some() {
+                batch.undo_speculation();
                 drop(batch);
                 scripts.discard_pending();
                 self.taken.push_front(submission);
-                fatal = dry_run_result.err();
+                fatal = outcome.err();
                 break;
             }
             self.awaits_in_flight |=
@@ -249,14 +249,14 @@ impl Proposer {
         SpeculationOutcome { submissions, stopped, fatal }
     }
 
-    /// Discards the dry runs of submissions that will not be proposed, and requeues them.
-    pub(super) fn discard_dry_runs(
+    /// Discards the speculations of submissions that will not be proposed, and requeues them.
+    pub(super) fn discard_speculations(
         &mut self,
         replica: &Replica,
         submissions: impl DoubleEndedIterator<Item = Arc<Submission>>,
     ) {
         for submission in submissions.rev() {
-            submission.batch().undo_dry_run();
+            submission.batch().undo_speculation();
             self.taken.push_front(submission);
         }
         replica.scripting.invalidate_cache();

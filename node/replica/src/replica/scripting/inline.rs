@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_engine::{DryRun, Engine, Fatal, OpEnv, ScriptEnv, Shortage};
+use cairn_engine::{Engine, Fatal, OpEnv, ScriptEnv, Shortage, Speculation};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::op::OpRef;
@@ -47,7 +47,7 @@ impl LockedEngine<'_> {
 impl ScriptEnv for LockedEngine<'_> {
     fn execute(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
@@ -55,7 +55,7 @@ impl ScriptEnv for LockedEngine<'_> {
             return Err(self.stop(Interruption::TooSlow));
         }
         if spec.answered_by == AnsweredBy::Read {
-            return match dry_run.read_or_defer(self.engine, spec, db, argv, w)? {
+            return match speculation.read_or_defer(self.engine, spec, db, argv, w)? {
                 true => Ok(()),
                 false => Err(self.stop(Interruption::TooSlow)),
             };
@@ -63,7 +63,7 @@ impl ScriptEnv for LockedEngine<'_> {
         if self.engine.effort(&OpRef::new(spec.id, db.0, argv)) >= SLOW_BYTES {
             return Err(self.stop(Interruption::TooSlow));
         }
-        dry_run.execute(self.engine, spec, db, argv, w)
+        speculation.execute(self.engine, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {

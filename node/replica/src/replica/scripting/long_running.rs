@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_engine::{DryRun, Engine, Fatal, OpEnv, RunningScript, ScriptEnv, Shortage};
+use cairn_engine::{Engine, Fatal, OpEnv, RunningScript, ScriptEnv, Shortage, Speculation};
 use cairn_host::clock;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
@@ -25,7 +25,7 @@ use super::{
     MAX_LOCK_HOLD, Scripting, SpeculationUsage, Trace, is_out_of_space, script_error_reply,
 };
 use crate::batch::Submission;
-use crate::batch::dry_run::{DryRunContext, DryRunEnd};
+use crate::batch::speculation::{SpeculationContext, SpeculationEnd};
 use crate::capacity::leaf_operations;
 use crate::replica::Replica;
 use crate::replica::refuse;
@@ -149,12 +149,12 @@ impl<'r> TimeSlicedEngine<'r> {
 impl ScriptEnv for TimeSlicedEngine<'_> {
     fn execute(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
         let (engine, start) = (self.lock_engine()?, spec.is_write().then(clock::now));
-        dry_run.execute(engine, spec, db, argv, w)?;
+        speculation.execute(engine, spec, db, argv, w)?;
         start.map(|start| self.charge_write(start)).transpose()?;
         self.yield_if_due();
         Ok(())
@@ -283,7 +283,7 @@ impl Scripting {
         }
     }
 
-    /// Starts a submission's dry run on a worker thread.
+    /// Starts a submission's speculation on a worker thread.
     pub(crate) fn run_offloaded(
         &self,
         replica: &Replica,
@@ -353,14 +353,14 @@ impl Scripting {
             trace: self.begin_trace(),
         };
         let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
-        let mut with = DryRunContext {
+        let mut with = SpeculationContext {
             scripts: &mut scripts,
             stage: &mut stage,
             databases,
             engine_version,
             hold: None,
         };
-        let dry_run_result = batch.dry_run(&mut with, &at);
+        let outcome = batch.speculate(&mut with, &at);
         let taken =
             stage.lock_engine().map_or(SpeculationUsage::default(), |engine| before.since(engine));
         stage.unlock_engine();
@@ -370,15 +370,15 @@ impl Scripting {
         let (is_invalidated, is_full) =
             (!end_speculation(replica) || stage.is_invalidated, stage.is_full);
         batch.record_long_speculation(stage.write_nanos, clock::nanos_since(undoing));
-        let how = match dry_run_result {
+        let how = match outcome {
             _ if is_invalidated => ScriptOutcome::Invalidated,
             Err(_) if is_full => ScriptOutcome::Full(taken),
             // All its writes are rolled back.
             Ok(_) if is_killed => {
                 ScriptOutcome::Refused(batch.last_error().unwrap_or(KILLED.to_owned()))
             }
-            Ok(DryRunEnd::Complete) => ScriptOutcome::Completed(taken),
-            Ok(DryRunEnd::Retry | DryRunEnd::TooSlow) => ScriptOutcome::Retry,
+            Ok(SpeculationEnd::Complete) => ScriptOutcome::Completed(taken),
+            Ok(SpeculationEnd::Retry | SpeculationEnd::TooSlow) => ScriptOutcome::Retry,
             Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoSpace(taken),
             Err(fatal) => ScriptOutcome::Refused(script_error_reply(&fatal)),
         };

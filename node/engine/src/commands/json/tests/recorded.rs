@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 
 use crate::commands::test::TestEngine;
 use crate::recorded_replies::{bytes, read, recorded};
-use crate::{DirectEnv, DryRun, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Watch, encode_exec};
+use crate::{
+    DirectEnv, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Speculation, Watch, encode_exec,
+};
 
 /// An engine plus a connection's transaction and script handling.
 struct Session<'s> {
@@ -97,7 +99,7 @@ impl Session<'_> {
             note_read: None,
         };
         let at = OpEnv { now_ms: self.bench.now_ms(), seed: 0 };
-        let (mut rehearsal, mut reply) = (DryRun::new(at, ENGINE_VERSION), Vec::new());
+        let (mut rehearsal, mut reply) = (Speculation::new(at, ENGINE_VERSION), Vec::new());
         self.bench.engine.begin_speculation(false);
         self.scripts
             .execute(&mut DirectEnv::new(&mut self.bench.engine), &mut rehearsal, &asks, &mut reply)

@@ -13,8 +13,8 @@ use crate::base::compat::ENGINE_VERSION;
 use crate::base::expiry::exists_at;
 use crate::base::seeded_rng::{OpEnv, SeededRng};
 use crate::commands::test::TestEngine;
-use crate::dry_run::DryRun;
 use crate::entry::transaction::encode_exec;
+use crate::speculation::Speculation;
 use crate::values::hashes_and_sets::Members;
 
 const WORDS: [&str; 6] = ["red", "green", "blue", "redder", "x", "late"];
@@ -158,9 +158,9 @@ fn search_matches_a_full_scan() {
             let at = OpEnv { now_ms: fixture.now_ms(), seed };
             match draws.below(24) {
                 0 => {
-                    // A script's dry run, which is rolled back.
+                    // A script's speculation, which is rolled back.
                     fixture.engine.begin_speculation(false);
-                    let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
+                    let mut rehearsal = Speculation::new(at, ENGINE_VERSION);
                     let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());
                     let spec = resolve(argv).expect("a command");
                     let done = rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w);

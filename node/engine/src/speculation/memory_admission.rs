@@ -11,13 +11,13 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError};
 
-use super::{DryRun, ScriptEnv};
+use super::{ScriptEnv, Speculation};
 use crate::base::failure::Fatal;
 use crate::capacity::speculation::{Baseline, Shortage};
 use crate::entry::engine::Engine;
 use crate::keyspace::admission::{AdmissionDecision, ChargedLimits};
 
-/// A dry run's admission state.
+/// A speculation's admission state.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     baseline: Baseline,
@@ -69,7 +69,7 @@ impl Admission {
     }
 }
 
-impl DryRun {
+impl Speculation {
     /// Rejects growing writes with `refusal`, as if a limit were full.
     pub fn deny_growth(&mut self, refusal: WireError) {
         self.admission.barred = Some(refusal);
@@ -85,7 +85,7 @@ impl DryRun {
         self.admission.needs_room
     }
 
-    /// Returns an error if a limit that applies to the command was full when the dry run began.
+    /// Returns an error if a limit that applies to the command was full when the speculation began.
     ///
     /// # Errors
     /// As [`ScriptEnv::request_eviction`].
@@ -152,7 +152,7 @@ impl DryRun {
         Ok(Some(self.admission.refused.insert(shortage).refusal.clone()))
     }
 
-    /// Returns the memory shortage that rejects the whole dry run, if any. A write that was
+    /// Returns the memory shortage that rejects the whole speculation, if any. A write that was
     /// rejected up front counts only in a transaction, which would otherwise be applied partially.
     /// A script can handle the error and continue, as in Redis.
     ///

@@ -19,9 +19,9 @@ use cairn_store::{Db, Record, View};
 
 use super::{Outcome, ScriptCommandError};
 use crate::base::failure::Fatal;
-use crate::dry_run::{DryRun, ScriptEnv};
 use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::system_records::read;
+use crate::speculation::{ScriptEnv, Speculation};
 
 /// Maximum number of cached EVAL scripts.
 const EVALUATED_MAX: usize = 500;
@@ -179,7 +179,7 @@ impl Registry {
     pub(super) fn cache_eval_script(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         script: &Script<'_>,
     ) -> Result<(), Fatal> {
         let max_bytes =
@@ -190,10 +190,10 @@ impl Registry {
         while self.evaluated >= EVALUATED_MAX || self.evaluated_bytes > others_bytes {
             let evaluated = self.scripts.iter().filter(|(_, known)| !known.is_loaded);
             let Some((&oldest, _)) = evaluated.min_by_key(|(_, known)| known.used) else { break };
-            self.drop_evaluated(stage, dry_run, &oldest)?;
+            self.drop_evaluated(stage, speculation, &oldest)?;
         }
         match self.admit(stage, script.body.len()) {
-            Ok(()) => self.add(stage, dry_run, script, false),
+            Ok(()) => self.add(stage, speculation, script, false),
             Err(ScriptCommandError::Reply(_)) => Ok(()),
             Err(ScriptCommandError::Fatal(fatal)) => Err(fatal),
         }
@@ -203,27 +203,27 @@ impl Registry {
     pub(super) fn load(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         script: &Script<'_>,
     ) -> Outcome {
         match self.scripts.get(&script.sha) {
             Some(known) if known.is_loaded => return Ok(()),
-            Some(_) => self.drop_evaluated(stage, dry_run, &script.sha)?,
+            Some(_) => self.drop_evaluated(stage, speculation, &script.sha)?,
             None => {}
         }
         self.admit(stage, script.body.len())?;
-        Ok(self.add(stage, dry_run, script, true)?)
+        Ok(self.add(stage, speculation, script, true)?)
     }
 
     fn add(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         script: &Script<'_>,
         is_loaded: bool,
     ) -> Result<(), Fatal> {
         let name = name(if is_loaded { LOADED } else { EVALUATED }, &script.sha);
-        self.put(stage, dry_run, &name, script.body)?;
+        self.put(stage, speculation, &name, script.body)?;
         let (body, len_bytes) = (Some(script.body.into()), script.body.len() as u64);
         self.insert(script.sha, CachedScript { body, is_loaded, len_bytes, used: self.uses });
         Ok(())
@@ -232,58 +232,58 @@ impl Registry {
     fn drop_evaluated(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         sha: &Sha,
     ) -> Result<(), Fatal> {
         self.evaluated_bytes -= self.scripts.remove(sha).map_or(0, |known| known.len_bytes);
         self.evaluated -= 1;
-        self.remove(stage, dry_run, &[&name(EVALUATED, sha)])
+        self.remove(stage, speculation, &[&name(EVALUATED, sha)])
     }
 
     /// Drops all scripts.
     pub(super) fn flush(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
     ) -> Result<(), Fatal> {
         let prefix = |known: &CachedScript| if known.is_loaded { LOADED } else { EVALUATED };
         let names: Vec<Vec<u8>> =
             self.scripts.iter().map(|(sha, known)| name(prefix(known), sha)).collect();
         self.scripts.clear();
         (self.evaluated, self.evaluated_bytes) = (0, 0);
-        self.remove(stage, dry_run, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        self.remove(stage, speculation, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Writes a string to the hidden database. If it does not fit, it is cached only locally.
     pub(super) fn put(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         name: &[u8],
         value: &[u8],
     ) -> Result<(), Fatal> {
         let argv: [&[u8]; 3] = [b"SET", name, value];
-        self.write(stage, dry_run, CommandId::Set.spec(), Argv::from(&argv))
+        self.write(stage, speculation, CommandId::Set.spec(), Argv::from(&argv))
     }
 
     /// Deletes strings from the hidden database.
     pub(super) fn remove(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         names: &[&[u8]],
     ) -> Result<(), Fatal> {
         let argv: Vec<&[u8]> = std::iter::once(&b"DEL"[..]).chain(names.iter().copied()).collect();
         if names.is_empty() {
             return Ok(());
         }
-        self.write(stage, dry_run, CommandId::Del.spec(), Argv::from(&argv[..]))
+        self.write(stage, speculation, CommandId::Del.spec(), Argv::from(&argv[..]))
     }
 
     fn write(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<(), Fatal> {
@@ -291,7 +291,7 @@ impl Registry {
         if !self.is_shared {
             return Ok(());
         }
-        stage.execute(dry_run, (spec, self.db, argv), &mut Writer::suppressed())
+        stage.execute(speculation, (spec, self.db, argv), &mut Writer::suppressed())
     }
 }
 

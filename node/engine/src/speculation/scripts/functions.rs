@@ -19,9 +19,9 @@ use super::function_dump::{self, PayloadError};
 use super::{Interpreter, Outcome, ScriptRequest, is_valid_flush, registry, rights};
 use crate::base::compat::ENGINE_VERSION;
 use crate::commands::script_control::FUNCTION_COUNTS_KEY;
-use crate::dry_run::environment::ScriptHost;
-use crate::dry_run::{DryRun, ScriptEnv, ScriptPermissions};
 use crate::keyspace::system_records;
+use crate::speculation::environment::ScriptHost;
+use crate::speculation::{ScriptEnv, ScriptPermissions, Speculation};
 use crate::values::rdb::downgrade::downgrade_payload;
 
 const LIBRARY: &[u8] = b"{script}library:";
@@ -97,25 +97,25 @@ impl Interpreter {
     pub(super) fn function_command(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
         if asks.spec.flags.contains(Flags::DENYOOM)
-            && let Some(rejection) = dry_run.admit_functions(stage, self.registry.db)?
+            && let Some(rejection) = speculation.admit_functions(stage, self.registry.db)?
         {
             return Err(rejection.into());
         }
         // FUNCTION FLUSH skips loading, so that it can drop libraries that take too long to load.
         if asks.spec.id != CommandId::FunctionFlush {
-            self.ensure_functions_loaded(stage, dry_run)?;
+            self.ensure_functions_loaded(stage, speculation)?;
         }
         match asks.spec.id {
             CommandId::FCall | CommandId::FCallRo => {
-                return self.call_function(stage, dry_run, asks, out);
+                return self.call_function(stage, speculation, asks, out);
             }
             CommandId::FunctionLoad => {
-                let name = self.load_function(stage, dry_run, asks.argv)?;
+                let name = self.load_function(stage, speculation, asks.argv)?;
                 Writer::new(out, asks.proto).bulk(name.as_bytes());
                 return Ok(());
             }
@@ -130,7 +130,7 @@ impl Interpreter {
                 if !self.functions.remove(&name) {
                     return Err(WireError::Static("ERR Library not found").into());
                 }
-                self.registry.remove(stage, dry_run, &[&library_key(&name)])?;
+                self.registry.remove(stage, speculation, &[&library_key(&name)])?;
             }
             CommandId::FunctionFlush if asks.argv.len() > 3 => {
                 return Err(wrong_number(asks.argv).into());
@@ -139,11 +139,11 @@ impl Interpreter {
                 let text = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
                 return Err(WireError::Static(text).into());
             }
-            CommandId::FunctionFlush => self.drop_functions(stage, dry_run)?,
-            CommandId::FunctionRestore => self.restore(stage, dry_run, asks.argv)?,
+            CommandId::FunctionFlush => self.drop_functions(stage, speculation)?,
+            CommandId::FunctionRestore => self.restore(stage, speculation, asks.argv)?,
             _ => return Err(WireError::Static("ERR this is not a scripting command").into()),
         }
-        self.store_counts(stage, dry_run)?;
+        self.store_counts(stage, speculation)?;
         Writer::new(out, asks.proto).ok();
         Ok(())
     }
@@ -152,7 +152,7 @@ impl Interpreter {
     fn ensure_functions_loaded(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
     ) -> Outcome {
         if self.functions.is_found {
             return Ok(());
@@ -162,7 +162,7 @@ impl Interpreter {
         for code in codes {
             // The library loaded successfully before it was stored. If it fails now, its functions
             // are reported as missing.
-            if let Ok(library) = self.run_library(stage, dry_run, &code, Duration::MAX)? {
+            if let Ok(library) = self.run_library(stage, speculation, &code, Duration::MAX)? {
                 self.functions.insert(library, code);
             }
         }
@@ -179,14 +179,14 @@ impl Interpreter {
     fn run_library(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         code: &[u8],
         longest: Duration,
     ) -> Outcome<Result<Library, String>> {
         let (databases, engine_version) = (Db::CLASSIC, ENGINE_VERSION);
         let rights =
             ScriptPermissions { writes: false, is_admitted: false, databases, engine_version };
-        let mut host = ScriptHost::new(stage, dry_run, self.registry.db, rights, None)
+        let mut host = ScriptHost::new(stage, speculation, self.registry.db, rights, None)
             .with_load_timeout(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
         // An interrupted compilation does not mean that the library is invalid.
@@ -199,7 +199,7 @@ impl Interpreter {
     fn call_function(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -219,9 +219,9 @@ impl Interpreter {
         }
         let (keys, args) = super::keys_and_args(asks.argv)?;
         let is_read = asks.spec.id == CommandId::FCallRo;
-        let rights = rights(stage, dry_run, function.flags, is_read, asks)?;
+        let rights = rights(stage, speculation, function.flags, is_read, asks)?;
         let code = Arc::clone(&known.code);
-        let mut host = ScriptHost::new(stage, dry_run, asks.db, rights, asks.user);
+        let mut host = ScriptHost::new(stage, speculation, asks.db, rights, asks.user);
         host.set_read_hook(asks.note_read);
         self.machine.call_function(
             &mut host,
@@ -239,7 +239,7 @@ impl Interpreter {
     fn load_function(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         argv: Argv<'_>,
     ) -> Outcome<String> {
         let (options, code) = (argv.up_to(argv.len() - 1).slice_from(2), &argv[argv.len() - 1]);
@@ -248,12 +248,12 @@ impl Interpreter {
             let text = format!("ERR Unknown option given: {}", String::from_utf8_lossy(unknown));
             return Err(WireError::Custom(text).into());
         }
-        let library = self.run_library(stage, dry_run, code, LOAD_TIMEOUT)??;
+        let library = self.run_library(stage, speculation, code, LOAD_TIMEOUT)??;
         self.functions.admit(&library, !options.is_empty())?;
         self.admit_size(stage, &self.functions, &library, code.len())?;
         let name = library.name.clone();
-        self.add(stage, dry_run, library, code)?;
-        self.store_counts(stage, dry_run)?;
+        self.add(stage, speculation, library, code)?;
+        self.store_counts(stage, speculation)?;
         Ok(name)
     }
 
@@ -279,36 +279,44 @@ impl Interpreter {
     fn add(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         library: Library,
         code: &[u8],
     ) -> Outcome {
-        self.registry.put(stage, dry_run, &library_key(&library.name), code)?;
+        self.registry.put(stage, speculation, &library_key(&library.name), code)?;
         self.functions.insert(library, code.into());
         Ok(())
     }
 
-    fn drop_functions(&mut self, stage: &mut dyn ScriptEnv, dry_run: &mut DryRun) -> Outcome {
+    fn drop_functions(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        speculation: &mut Speculation,
+    ) -> Outcome {
         let names = library_names(stage.engine()?.store.view(), self.registry.db);
         self.functions = Functions { is_found: true, ..Functions::default() };
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-        Ok(self.registry.remove(stage, dry_run, &names)?)
+        Ok(self.registry.remove(stage, speculation, &names)?)
     }
 
-    fn store_counts(&mut self, stage: &mut dyn ScriptEnv, dry_run: &mut DryRun) -> Outcome {
+    fn store_counts(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        speculation: &mut Speculation,
+    ) -> Outcome {
         let Functions { libraries, owners, .. } = &self.functions;
         if libraries.is_empty() {
-            return Ok(self.registry.remove(stage, dry_run, &[FUNCTION_COUNTS_KEY])?);
+            return Ok(self.registry.remove(stage, speculation, &[FUNCTION_COUNTS_KEY])?);
         }
         let counts = format!("{} {}", libraries.len(), owners.len());
-        Ok(self.registry.put(stage, dry_run, FUNCTION_COUNTS_KEY, counts.as_bytes())?)
+        Ok(self.registry.put(stage, speculation, FUNCTION_COUNTS_KEY, counts.as_bytes())?)
     }
 
     /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`, applied atomically.
     fn restore(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         argv: Argv<'_>,
     ) -> Outcome {
         let policy = argv.get(3).unwrap_or(b"append").to_ascii_lowercase();
@@ -338,7 +346,7 @@ impl Interpreter {
         }
         let (mut added, mut code_bytes) = (Vec::new(), 0);
         for code in codes {
-            let library = self.run_library(stage, dry_run, &code, LOAD_TIMEOUT)??;
+            let library = self.run_library(stage, speculation, &code, LOAD_TIMEOUT)??;
             after.admit(&library, replaces)?;
             code_bytes += code.len() + library.name.len() + registry::NAME_BYTES;
             self.admit_size(stage, &after, &library, code_bytes)?;
@@ -346,9 +354,11 @@ impl Interpreter {
             added.push((library, code));
         }
         if flushes {
-            self.drop_functions(stage, dry_run)?;
+            self.drop_functions(stage, speculation)?;
         }
-        added.into_iter().try_for_each(|(library, code)| self.add(stage, dry_run, library, &code))
+        added
+            .into_iter()
+            .try_for_each(|(library, code)| self.add(stage, speculation, library, &code))
     }
 
     /// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]

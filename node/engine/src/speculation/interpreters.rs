@@ -10,7 +10,7 @@ use cairn_protocol::database;
 use cairn_store::{Db, Store, View};
 
 use super::scripts::Interpreter;
-use super::{DryRun, ScriptEnv, ScriptRequest};
+use super::{ScriptEnv, ScriptRequest, Speculation};
 use crate::base::failure::Fatal;
 use crate::keyspace::admission::limit_of;
 
@@ -142,23 +142,23 @@ impl Scripts {
     /// Executes a command and appends its reply to `out`.
     ///
     /// # Errors
-    /// As [`DryRun::execute`]. The dry run must be discarded.
+    /// As [`Speculation::execute`]. The speculation must be discarded.
     pub fn execute(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let db = Db(database::scripts_db(asks.db.0));
         if db == Db::STAGE {
             self.common.machine.set_user(asks.user.unwrap_or_default());
-            return self.common.execute(stage, dry_run, asks, out);
+            return self.common.execute(stage, speculation, asks, out);
         }
-        let now_ms = dry_run.at.now_ms;
+        let now_ms = speculation.at.now_ms;
         let tenant = self.of_tenant(stage.engine()?.store.view(), db);
         let executed = cairn_protocol::fuel::catch(|| {
-            tenant.interpreter.execute(stage, dry_run, asks, out)?;
+            tenant.interpreter.execute(stage, speculation, asks, out)?;
             if tenant.interpreter.registry.has_changed() {
                 tenant.seen = Stamp::of(stage.engine()?.store.view(), db);
             }

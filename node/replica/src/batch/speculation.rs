@@ -1,4 +1,4 @@
-//! The leader's dry run of a batch before it is proposed.
+//! The leader's speculation of a batch before it is proposed.
 //!
 //! Each script, or transaction with scripts, becomes one operation with its effects, plus a
 //! recorded reply. If the batch is not proposed or committed, it reverts to the client's commands.
@@ -19,9 +19,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use cairn_engine::{
-    DryRun, ENGINE_V6, Effects, Engine, Fatal, OpEnv, PANICKED, PREFETCH_WINDOW, Prefetch,
-    SMALL_REPLY_BYTES, SavedOutcome, ScriptEnv, ScriptRequest, Scripts, Shortage, StagedOps,
-    UnitState, catch_panic, encode_recall, forks,
+    ENGINE_V6, Effects, Engine, Fatal, OpEnv, PANICKED, PREFETCH_WINDOW, Prefetch,
+    SMALL_REPLY_BYTES, SavedOutcome, ScriptEnv, ScriptRequest, Scripts, Shortage, Speculation,
+    StagedOps, UnitState, catch_panic, encode_recall, forks,
 };
 use cairn_host::clock;
 use cairn_protocol::command::keys::keys_of;
@@ -38,8 +38,8 @@ use super::dedup_ids::NOT_EXECUTED;
 use super::{Batch, KEEP_BYTES, ReadHook, Source, Step, error_code, split_off};
 use crate::capacity;
 
-/// The context of a dry run.
-pub struct DryRunContext<'a> {
+/// The context of a speculation.
+pub struct SpeculationContext<'a> {
     /// The interpreters.
     pub scripts: &'a mut Scripts,
     /// What the scripts run their commands on.
@@ -48,11 +48,11 @@ pub struct DryRunContext<'a> {
     pub databases: u64,
     /// The latest engine version that all members support.
     pub engine_version: u16,
-    /// How long the dry run may hold the engine lock; `None` if it runs on a worker thread.
+    /// How long the speculation may hold the engine lock; `None` if it runs on a worker thread.
     pub hold: Option<Duration>,
 }
 
-impl DryRunContext<'_> {
+impl SpeculationContext<'_> {
     /// Handles a step's memory shortage. Requests eviction if that can help, and returns the error
     /// reply if the step must be rejected.
     fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
@@ -63,7 +63,7 @@ impl DryRunContext<'_> {
         Ok(shortage.invalidates_speculation.then_some(shortage.refusal))
     }
 
-    /// Fails the dry run unless the pool still has the headroom that `ops` require, plus space to
+    /// Fails the speculation unless the pool still has the headroom that `ops` require, plus space to
     /// stage the batch's `unstaged_bytes`.
     fn check_space(&mut self, ops: &[u8], unstaged_bytes: usize) -> Result<(), Fatal> {
         let stage = capacity::demand_of_stage(unstaged_bytes, false);
@@ -78,7 +78,7 @@ impl DryRunContext<'_> {
     }
 
     /// Drops the staged arguments of a rejected command.
-    fn drop_stages(&mut self, dry_run: &mut DryRun, op: &OpRef<'_>) -> Result<(), Fatal> {
+    fn drop_stages(&mut self, speculation: &mut Speculation, op: &OpRef<'_>) -> Result<(), Fatal> {
         if !op.has_staged() {
             return Ok(());
         }
@@ -87,13 +87,13 @@ impl DryRunContext<'_> {
         let mut words = vec![spec.name.as_bytes()];
         words.extend(staged.map(|(_, id)| id));
         let command = (spec, Db::STAGE, Argv::from(&words[..]));
-        self.stage.execute(dry_run, command, &mut Writer::suppressed())
+        self.stage.execute(speculation, command, &mut Writer::suppressed())
     }
 }
 
-/// The result of a dry run.
+/// The result of a speculation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DryRunEnd {
+pub enum SpeculationEnd {
     /// All steps ran.
     Complete,
     /// A step must be rejected. Roll back and run again.
@@ -117,7 +117,7 @@ pub(super) struct SpeculationState {
     misrouted_from: Option<usize>,
     /// The rejected steps that hit a tenant limit. Their reads are rejected too.
     cut_off: Vec<usize>,
-    /// The time spent on writes in the batch's last dry run on a worker thread.
+    /// The time spent on writes in the batch's last speculation on a worker thread.
     write_nanos: u64,
     /// The bytes that the part of its prepare step added in the last run.
     growth_bytes: Option<u64>,
@@ -134,7 +134,7 @@ impl SpeculationState {
 /// A batch whose speculative writes took at least this long is applied on another thread.
 const SLOW_NANOS: u64 = 2_000_000;
 
-/// The replies recorded in a dry run.
+/// The replies recorded in a speculation.
 #[derive(Debug, Default)]
 pub(super) struct RecordedReplies {
     /// The replies of all steps, back to back.
@@ -142,7 +142,7 @@ pub(super) struct RecordedReplies {
     /// The end offset of each command's reply.
     ends: Vec<usize>,
     steps: Vec<RecordedStep>,
-    /// The dry run had all the effects of applying the batch.
+    /// The speculation had all the effects of applying the batch.
     is_final: bool,
     /// The speculative writes were kept, so the operations are not applied again.
     pub(super) is_kept: bool,
@@ -168,9 +168,9 @@ pub(super) struct StepReply<'t> {
     known: &'t RecordedStep,
 }
 
-/// Empty buffers for the batch's next dry run.
+/// Empty buffers for the batch's next speculation.
 #[derive(Debug, Default)]
-pub(super) struct DryRunBuffers {
+pub(super) struct SpeculationBuffers {
     steps: Vec<Step>,
     writes: Vec<u8>,
     operations: Vec<u8>,
@@ -186,7 +186,7 @@ fn emptied<T>(mut buffer: Vec<T>) -> Vec<T> {
 /// Large script replies are logged only while the batch's logged bytes stay within this.
 const LOGGED_REPLY_BYTES_MAX: usize = 3 << 20;
 
-/// The fields of a batch that a dry run replaces.
+/// The fields of a batch that a speculation replaces.
 #[derive(Debug, Default)]
 pub(super) struct BatchBody {
     steps: Vec<Step>,
@@ -197,25 +197,26 @@ pub(super) struct BatchBody {
 }
 
 impl Batch {
-    /// Whether it has scripts that still need a dry run.
+    /// Whether it has scripts that still need a speculation.
     pub fn has_scripts(&self) -> bool {
         self.scripts && self.sent.is_none()
     }
 
     /// Whether it must be executed speculatively before it is proposed.
     pub(crate) fn needs_speculation(&self) -> bool {
-        (self.scripts || self.trial.is_required) && self.sent.is_none()
+        (self.scripts || self.speculation.is_required) && self.sent.is_none()
     }
 
     /// Requires speculative execution even without scripts.
     pub fn require_speculation(&mut self) {
-        self.trial.is_required = true;
+        self.speculation.is_required = true;
     }
 
     /// Answers `step` and all later ones as misrouted, which takes a speculative execution.
     pub(crate) fn misroute_from(&mut self, step: usize) {
-        self.trial.is_required = true;
-        self.trial.misrouted_from = Some(self.trial.misrouted_from.unwrap_or(step).min(step));
+        self.speculation.is_required = true;
+        self.speculation.misrouted_from =
+            Some(self.speculation.misrouted_from.unwrap_or(step).min(step));
     }
 
     /// Whether the batch has a client's snapshot or branch command, which speculative execution
@@ -229,51 +230,51 @@ impl Batch {
 
     /// Whether the pool may exceed its limit during speculative execution.
     pub(crate) fn may_exceed(&self) -> bool {
-        self.trial.may_exceed
+        self.speculation.may_exceed
     }
 
     pub(crate) fn allow_excess(&mut self) {
-        self.trial.may_exceed = true;
+        self.speculation.may_exceed = true;
     }
 
-    /// Rejects the step at which the last dry run ended. Returns false if it was already rejected.
+    /// Rejects the step at which the last speculation ended. Returns false if it was already rejected.
     pub(crate) fn refuse_last_step(&mut self, refusal: WireError) -> bool {
-        self.trial.refused.insert(self.trial.last_step, refusal).is_none()
+        self.speculation.refused.insert(self.speculation.last_step, refusal).is_none()
     }
 
-    /// Records the time that a dry run on a worker thread spent on writes and on rollback.
+    /// Records the time that a speculation on a worker thread spent on writes and on rollback.
     pub(crate) fn record_long_speculation(&mut self, write_nanos: u64, undo_nanos: u64) {
-        self.trial.write_nanos = write_nanos;
+        self.speculation.write_nanos = write_nanos;
         self.speculation_nanos += undo_nanos;
     }
 
     /// Returns what the part of its prepare step added when it was executed speculatively.
     pub(crate) fn measured_growth_bytes(&self) -> Option<u64> {
-        self.trial.growth_bytes
+        self.speculation.growth_bytes
     }
 
     /// Whether speculative execution showed that it is slow to apply.
     pub(crate) fn was_slow(&self) -> bool {
-        self.trial.write_nanos >= SLOW_NANOS
+        self.speculation.write_nanos >= SLOW_NANOS
     }
 
-    /// Ends a dry run whose last step exceeded a limit. If a step was already cut off, for any
+    /// Ends a speculation whose last step exceeded a limit. If a step was already cut off, for any
     /// reason, all later potentially slow steps are rejected too, to bound the number of reruns.
-    fn end_at(&mut self, why: LimitExceeded, with: &DryRunContext<'_>) -> DryRunEnd {
+    fn end_at(&mut self, why: LimitExceeded, with: &SpeculationContext<'_>) -> SpeculationEnd {
         let is_late = why == LimitExceeded::Time && with.hold.is_some();
         let Some(allowance) = self.allowance().filter(|_| !is_late) else {
-            return DryRunEnd::TooSlow;
+            return SpeculationEnd::TooSlow;
         };
         let (refusal, meter, last) =
-            (allowance.limit_error(why), self.meter(None), self.trial.last_step);
+            (allowance.limit_error(why), self.meter(None), self.speculation.last_step);
         let is_hit = |step, op: &OpRef<'_>| {
-            step == last || step > last && !self.trial.cut_off.is_empty() && meter.counts(op)
+            step == last || step > last && !self.speculation.cut_off.is_empty() && meter.counts(op)
         };
         let steps = self.steps_that_write().map(|(behind, op)| (behind - 1, op));
         let steps: Vec<usize> =
             steps.filter_map(|(step, op)| is_hit(step, &op).then_some(step)).collect();
-        steps.into_iter().for_each(|step| self.trial.cut_off(step, refusal.clone()));
-        DryRunEnd::Retry
+        steps.into_iter().for_each(|step| self.speculation.cut_off(step, refusal.clone()));
+        SpeculationEnd::Retry
     }
 
     /// Sets the receiver of its scripts' reads.
@@ -297,54 +298,54 @@ impl Batch {
 
     /// Dry-runs the batch: executes all writes and records those of scripts. Operations use seeds
     /// from `at.seed` on. If the stage aborted a script, restore the batch with
-    /// [`Batch::undo_dry_run`].
+    /// [`Batch::undo_speculation`].
     ///
     /// # Errors
-    /// As [`DryRun::execute`]; nothing has changed then.
-    pub fn dry_run(
+    /// As [`Speculation::execute`]; nothing has changed then.
+    pub fn speculate(
         &mut self,
-        with: &mut DryRunContext<'_>,
+        with: &mut SpeculationContext<'_>,
         at: &OpEnv,
-    ) -> Result<DryRunEnd, Fatal> {
+    ) -> Result<SpeculationEnd, Fatal> {
         let start = clock::now();
-        let dry_run_result = catch_panic(|| self.dry_run_steps(with, at));
+        let outcome = catch_panic(|| self.speculate_steps(with, at));
         self.speculation_nanos += clock::nanos_since(start);
-        let ended =
-            dry_run_result.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
+        let ended = outcome.unwrap_or_else(|source| Err(Fatal { command: "script", source }));
         let refusal = match ended.as_ref().map_err(|fatal| &fatal.source) {
             Err(StoreError::Panicked(_)) => WireError::Static(PANICKED),
             Err(StoreError::Refused(reply)) if Cause::of(reply) == Some(Cause::WrongShard) => {
-                self.misroute_from(self.trial.last_step);
-                return Ok(DryRunEnd::Retry);
+                self.misroute_from(self.speculation.last_step);
+                return Ok(SpeculationEnd::Retry);
             }
             Err(StoreError::Refused(reply)) => WireError::Custom(reply.clone()),
             _ => return ended,
         };
         // Only the step that failed gets an error.
-        if self.refuse_last_step(refusal) { Ok(DryRunEnd::Retry) } else { ended }
+        if self.refuse_last_step(refusal) { Ok(SpeculationEnd::Retry) } else { ended }
     }
 
-    fn dry_run_steps(
+    fn speculate_steps(
         &mut self,
-        with: &mut DryRunContext<'_>,
+        with: &mut SpeculationContext<'_>,
         at: &OpEnv,
-    ) -> Result<DryRunEnd, Fatal> {
+    ) -> Result<SpeculationEnd, Fatal> {
         let mut meter = self.meter(with.hold);
-        let DryRunBuffers { steps, writes, operations: mut buffer } = mem::take(&mut self.spare);
+        let SpeculationBuffers { steps, writes, operations: mut buffer } =
+            mem::take(&mut self.spare);
         let mut made = BatchBody { steps, writes, ..BatchBody::default() };
         let mut told = RecordedReplies { is_final: true, ..mem::take(&mut self.told) };
         let (mut writes, mut needed) = (&self.writes[..], self.engine_version);
         let (mut needs_entry, prepares) = (false, self.prepares());
-        self.trial.growth_bytes = None;
+        self.speculation.growth_bytes = None;
         for (number, step) in self.steps.iter().enumerate() {
-            let is_misrouted = self.trial.misrouted_from.is_some_and(|from| number >= from);
+            let is_misrouted = self.speculation.misrouted_from.is_some_and(|from| number >= from);
             if is_misrouted && step.source == Source::Read {
                 told.push_misrouted(self.proto);
-                made.steps.push(Step { source: Source::DryRun, len: 0, ..*step });
+                made.steps.push(Step { source: Source::Speculation, len: 0, ..*step });
                 continue;
             }
             if step.source != Source::Write {
-                // A read must see the state between the writes around it, so the dry run is not
+                // A read must see the state between the writes around it, so the speculation is not
                 // final.
                 told.is_final &= step.source == Source::Raw;
                 made.steps.push(*step);
@@ -353,10 +354,10 @@ impl Batch {
             let bytes = split_off(&mut writes, step.len);
             let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
             let at = OpEnv { seed: at.seed.wrapping_add(made.write_count.into()), ..*at };
-            self.trial.last_step = number;
+            self.speculation.last_step = number;
             let refusal = is_misrouted.then_some(&WireError::WrongShard);
-            let refusal = refusal.or_else(|| self.trial.refused.get(&number));
-            let is_cut_off = is_misrouted || self.trial.cut_off.contains(&number);
+            let refusal = refusal.or_else(|| self.speculation.refused.get(&number));
+            let is_cut_off = is_misrouted || self.speculation.cut_off.contains(&number);
             let counts = !is_cut_off && meter.counts(&op);
             if refusal.is_none() && !holds_scripts(&op) {
                 if let Some(staged) = self.staged {
@@ -378,10 +379,10 @@ impl Batch {
                 };
                 if let Some(refusal) = with.refusal_for(shortage)? {
                     self.refuse_last_step(refusal);
-                    return Ok(DryRunEnd::Retry);
+                    return Ok(SpeculationEnd::Retry);
                 }
                 if let Some(before_bytes) = before_bytes {
-                    self.trial.growth_bytes =
+                    self.speculation.growth_bytes =
                         Some(with.content_bytes()?.saturating_sub(before_bytes));
                 }
                 (told.is_final, needs_entry) = (false, true);
@@ -401,9 +402,9 @@ impl Batch {
             {
                 if once.kind == SenderKind::Client && self.may_span_shards(with, &op)? {
                     // The first attempt's reply may be saved in parts, on several shards.
-                    DryRun::new(at, with.engine_version).leave_shard(with.stage)?;
+                    Speculation::new(at, with.engine_version).leave_shard(with.stage)?;
                 }
-                // This is a retry. The first attempt may be part of this same dry run, so log a
+                // This is a retry. The first attempt may be part of this same speculation, so log a
                 // recall operation, which fetches that attempt's reply at apply time.
                 let instead = format!("-{NOT_EXECUTED}\r\n");
                 let instead = SavedOutcome::Reply(self.proto, instead.as_bytes());
@@ -414,33 +415,33 @@ impl Batch {
                 continue;
             }
             let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
-            let mut dry_run =
-                DryRun::new(at, with.engine_version).with_clock(now_us).with_buffer(buffer);
+            let mut speculation =
+                Speculation::new(at, with.engine_version).with_clock(now_us).with_buffer(buffer);
             if is_misrouted {
-                dry_run.count_misrouted();
+                speculation.count_misrouted();
             }
             if let Some(refusal) = self.growth_refusal(&op) {
-                dry_run.deny_growth(refusal);
+                speculation.deny_growth(refusal);
             }
             match meter.run(counts, || {
-                self.record_step(with, &mut dry_run, &op, (refusal, is_cut_off), &mut told)
+                self.record_step(with, &mut speculation, &op, (refusal, is_cut_off), &mut told)
             }) {
                 Ok(told) => told?,
                 Err(why) => return Ok(self.end_at(why, with)),
             }
             let is_transaction = op.command == CommandId::InternalExec;
-            let shortage = dry_run.shortage(with.stage.engine()?.store(), is_transaction)?;
+            let shortage = speculation.shortage(with.stage.engine()?.store(), is_transaction)?;
             if let Some(refusal) = with.refusal_for(shortage)? {
                 self.refuse_last_step(refusal);
-                return Ok(DryRunEnd::Retry);
+                return Ok(SpeculationEnd::Retry);
             }
-            let body = dry_run.operations();
+            let body = speculation.operations();
             with.stage.engine()?.command_samples.offer(&op, body);
             needs_entry |= !body.is_empty() || once.is_some_and(|once| once.always_records_reply);
             if !body.is_empty() || once.is_some() {
                 let reply = once.map(|_| told.last_reply(is_transaction, self.proto));
                 let kept = reply.as_deref().map(|reply| match reply.len() {
-                    _ if body.is_empty() && dry_run.effects().misrouted > 0 => {
+                    _ if body.is_empty() && speculation.effects().misrouted > 0 => {
                         SavedOutcome::WrongShard
                     }
                     len if len > SMALL_REPLY_BYTES && from + len > LOGGED_REPLY_BYTES_MAX => {
@@ -449,14 +450,14 @@ impl Batch {
                     _ => SavedOutcome::Reply(self.proto, reply),
                 });
                 if let Some(kept) = kept {
-                    DryRun::encode_outcome(&mut made.writes, kept);
+                    Speculation::encode_outcome(&mut made.writes, kept);
                     set_dedup_id(&mut made.writes, from, once);
                     let outcome = OpRef::decode(&made.writes[from..]);
                     with.stage
                         .speculate(&outcome.expect("encode_op and OpRef::decode agree"), &at)?;
                     made.writes.truncate(from);
                 }
-                dry_run.encode_all(&mut made.writes, kept);
+                speculation.encode_all(&mut made.writes, kept);
                 set_dedup_id(&mut made.writes, from, once);
                 with.check_space(body, made.writes.len())?;
                 made.write_count += 1;
@@ -466,13 +467,13 @@ impl Batch {
                 }
             }
             let len = (made.writes.len() - from) as u32;
-            made.steps.push(Step { source: Source::DryRun, len, ..*step });
-            told.is_final &= dry_run.is_final();
-            buffer = dry_run.into_buffer();
+            made.steps.push(Step { source: Source::Speculation, len, ..*step });
+            told.is_final &= speculation.is_final();
+            buffer = speculation.into_buffer();
         }
         if !needs_entry {
             // Scripts that wrote nothing can be rerun, and need no dedup records.
-            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::DryRun);
+            let scripts = made.steps.iter_mut().filter(|step| step.source == Source::Speculation);
             scripts.for_each(|step| step.len = 0);
             made.writes.clear();
             made.write_count = 0;
@@ -487,11 +488,15 @@ impl Batch {
         self.told = told;
         self.sent = Some(made);
         self.spare.operations = emptied(buffer);
-        Ok(DryRunEnd::Complete)
+        Ok(SpeculationEnd::Complete)
     }
 
     /// Whether a client's operation has scripts that could use other shards.
-    fn may_span_shards(&self, with: &mut DryRunContext<'_>, op: &OpRef<'_>) -> Result<bool, Fatal> {
+    fn may_span_shards(
+        &self,
+        with: &mut SpeculationContext<'_>,
+        op: &OpRef<'_>,
+    ) -> Result<bool, Fatal> {
         Ok(self.transaction_step().is_none()
             && self.tenant.is_none()
             && holds_scripts(op)
@@ -502,18 +507,24 @@ impl Batch {
     /// fits. They run again when it commits.
     fn try_part(
         &self,
-        with: &mut DryRunContext<'_>,
+        with: &mut SpeculationContext<'_>,
         op: &OpRef<'_>,
         at: OpEnv,
     ) -> Result<Option<Shortage>, Fatal> {
         let now_us = with.scripts.next_time_us(at.now_ms, clock::wall_us());
-        let mut dry_run = DryRun::new(at, with.engine_version).with_clock(now_us);
-        self.record_step(with, &mut dry_run, op, (None, false), &mut RecordedReplies::default())?;
+        let mut speculation = Speculation::new(at, with.engine_version).with_clock(now_us);
+        self.record_step(
+            with,
+            &mut speculation,
+            op,
+            (None, false),
+            &mut RecordedReplies::default(),
+        )?;
         with.scripts.discard_pending();
-        dry_run.shortage(with.stage.engine()?.store(), true)
+        speculation.shortage(with.stage.engine()?.store(), true)
     }
 
-    /// Whether the dry run had all the effects of applying the batch.
+    /// Whether the speculation had all the effects of applying the batch.
     pub(crate) fn is_final(&self) -> bool {
         self.told.is_final
     }
@@ -527,8 +538,8 @@ impl Batch {
     /// only its reads run, and with `is_cut_off` nothing does.
     fn record_step(
         &self,
-        with: &mut DryRunContext<'_>,
-        dry_run: &mut DryRun,
+        with: &mut SpeculationContext<'_>,
+        speculation: &mut Speculation,
         op: &OpRef<'_>,
         (refusal, is_cut_off): (Option<&WireError>, bool),
         told: &mut RecordedReplies,
@@ -540,11 +551,11 @@ impl Batch {
         if let Some(step) = self.transaction_step() {
             if !with.stage.engine()?.accepts_step(op, step)? {
                 refusal = Some(&WireError::WrongShard);
-                dry_run.count_misrouted();
+                speculation.count_misrouted();
             }
             is_cut_off |= refusal.is_some();
             if step.kind == StepKind::Commit || step.is_speculative {
-                dry_run.admit_as_prepared();
+                speculation.admit_as_prepared();
             }
         }
         let counts_exec = is_transaction && self.split.is_none();
@@ -564,29 +575,31 @@ impl Batch {
                 .filter(|_| is_cut_off || part.command.spec().answered_by != AnsweredBy::Read)
             {
                 Some(refusal) => {
-                    with.drop_stages(dry_run, &part)?;
+                    with.drop_stages(speculation, &part)?;
                     Writer::new(replies, self.proto).error(refusal);
                 }
-                None => self.record_command(with, dry_run, (&part, may_be_anywhere), replies)?,
+                None => {
+                    self.record_command(with, speculation, (&part, may_be_anywhere), replies)?
+                }
             }
             fuel::check_size(replies.len());
             ends.push(replies.len());
         }
         if let Some(step) = self.transaction_step().filter(|_| refusal.is_none()) {
-            dry_run.end_step(step.is_speculative);
+            speculation.end_step(step.is_speculative);
             if step.is_speculative {
                 with.scripts.discard_pending();
             }
         }
-        let (ends, effects) = (first..ends.len(), dry_run.effects());
+        let (ends, effects) = (first..ends.len(), speculation.effects());
         steps.push(RecordedStep { start, from, ends, counts_exec, effects });
         Ok(())
     }
 
     fn record_command(
         &self,
-        with: &mut DryRunContext<'_>,
-        dry_run: &mut DryRun,
+        with: &mut SpeculationContext<'_>,
+        speculation: &mut Speculation,
         (op, may_be_anywhere): (&OpRef<'_>, bool),
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
@@ -596,7 +609,7 @@ impl Batch {
             return match script {
                 Some(script) => self.record_script(
                     with,
-                    dry_run,
+                    speculation,
                     (&script, may_be_anywhere),
                     Some(&argv[1]),
                     reply,
@@ -606,24 +619,24 @@ impl Batch {
         }
         let (spec, db, proto) = (op.command.spec(), Db(op.db), self.proto);
         if spec.answered_by == AnsweredBy::Script {
-            return self.record_script(with, dry_run, (op, may_be_anywhere), None, reply);
+            return self.record_script(with, speculation, (op, may_be_anywhere), None, reply);
         }
         if self.transaction_step().is_none() && with.stage.is_misrouted((spec, db, argv)) {
-            dry_run.leave_shard(with.stage)?;
+            speculation.leave_shard(with.stage)?;
         }
         let mut w = Writer::new(reply, proto);
-        if let Some(refusal) = dry_run.admit(with.stage, (spec, db, argv))? {
+        if let Some(refusal) = speculation.admit(with.stage, (spec, db, argv))? {
             w.error(&refusal);
             return Ok(());
         }
-        with.stage.execute(dry_run, (spec, db, argv), &mut w)
+        with.stage.execute(speculation, (spec, db, argv), &mut w)
     }
 
     /// Executes a script. `user` is set for a restricted user.
     fn record_script(
         &self,
-        with: &mut DryRunContext<'_>,
-        dry_run: &mut DryRun,
+        with: &mut SpeculationContext<'_>,
+        speculation: &mut Speculation,
         (op, may_be_anywhere): (&OpRef<'_>, bool),
         user: Option<&[u8]>,
         reply: &mut Vec<u8>,
@@ -645,19 +658,19 @@ impl Batch {
                 && with.stage.is_misrouted(any_key)
                 && !with.stage.engine()?.units().sharded().contains(db.0)
         {
-            dry_run.leave_shard(with.stage)?;
+            speculation.leave_shard(with.stage)?;
             Writer::new(reply, proto).error(&WireError::WrongShard);
-            dry_run.count_misrouted();
+            speculation.count_misrouted();
             return Ok(());
         }
-        let DryRunContext { databases, engine_version, .. } = *with;
+        let SpeculationContext { databases, engine_version, .. } = *with;
         let hook = self.note_read.as_ref().inspect(|hook| hook.mark_complete());
         let note =
             hook.map(|hook| move |spec: &'static Spec, argv: Argv<'_>| hook.note(spec, argv));
         let note_read = note.as_ref().map(|note| note as &dyn Fn(&'static Spec, Argv<'_>));
         let asks =
             ScriptRequest { spec, db, argv, proto, databases, engine_version, user, note_read };
-        with.scripts.execute(with.stage, dry_run, &asks, reply)
+        with.scripts.execute(with.stage, speculation, &asks, reply)
     }
 
     /// Returns the text of the last error reply of its scripts.
@@ -668,7 +681,7 @@ impl Batch {
     }
 
     /// Restores the client's original commands.
-    pub(crate) fn undo_dry_run(&mut self) {
+    pub(crate) fn undo_speculation(&mut self) {
         let Some(sent) = self.sent.take() else { return };
         self.spare.steps = emptied(mem::replace(&mut self.steps, sent.steps));
         self.spare.writes = emptied(mem::replace(&mut self.writes, sent.writes));
@@ -677,7 +690,7 @@ impl Batch {
         self.told.clear();
     }
 
-    /// Returns the steps and writes as the client sent them, before any dry run.
+    /// Returns the steps and writes as the client sent them, before any speculation.
     pub(super) fn as_sent(&self) -> (&[Step], &[u8]) {
         let sent = self.sent.as_ref().map(|sent| (&sent.steps[..], &sent.writes[..]));
         sent.unwrap_or((&self.steps, &self.writes))

@@ -1,6 +1,6 @@
 //! EVAL, EVALSHA and the SCRIPT commands.
 //!
-//! Like all dry runs, they execute only on the leader. Script bodies are replicated by ordinary
+//! Like all speculations, they execute only on the leader. Script bodies are replicated by ordinary
 //! writes, as strings in a hidden database, under names that cannot collide with staged arguments.
 
 mod function_dump;
@@ -14,10 +14,10 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
 
 use super::environment::ScriptHost;
-use super::{DryRun, ScriptEnv, ScriptPermissions};
+use super::{ScriptEnv, ScriptPermissions, Speculation};
 use crate::base::failure::Fatal;
-use crate::dry_run::scripts::registry::Registry;
-pub use crate::dry_run::scripts::registry::count as cached_scripts;
+use crate::speculation::scripts::registry::Registry;
+pub use crate::speculation::scripts::registry::count as cached_scripts;
 use cairn_lua::{Flags, LuaVm, Script, Sha};
 use functions::Functions;
 pub use functions::library_codes;
@@ -110,12 +110,12 @@ impl Interpreter {
     pub(super) fn execute(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let start = out.len();
-        match self.answer(stage, dry_run, asks, out) {
+        match self.answer(stage, speculation, asks, out) {
             Ok(()) => Ok(()),
             Err(ScriptCommandError::Reply(error)) => {
                 out.truncate(start);
@@ -129,7 +129,7 @@ impl Interpreter {
     fn answer(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -137,15 +137,15 @@ impl Interpreter {
         self.registry.ensure_loaded(stage);
         let argv = asks.argv;
         match asks.spec.id {
-            Id::Eval | Id::EvalRo => self.eval(stage, dry_run, asks, out),
-            Id::EvalSha | Id::EvalShaRo => self.eval_sha(stage, dry_run, asks, out),
+            Id::Eval | Id::EvalRo => self.eval(stage, speculation, asks, out),
+            Id::EvalSha | Id::EvalShaRo => self.eval_sha(stage, speculation, asks, out),
             Id::ScriptLoad => {
                 let script = Script::new(&argv[2]);
                 self.machine.compile(&script)?;
                 if argv.get(3) != Some(registry::AS_EVALUATED) {
-                    self.registry.load(stage, dry_run, &script)?;
+                    self.registry.load(stage, speculation, &script)?;
                 } else if !self.registry.use_evaluated(&script.sha) {
-                    self.registry.cache_eval_script(stage, dry_run, &script)?;
+                    self.registry.cache_eval_script(stage, speculation, &script)?;
                 }
                 Writer::new(out, asks.proto).bulk(script.sha.as_bytes());
                 Ok(())
@@ -164,20 +164,20 @@ impl Interpreter {
                     let text = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
                     return Err(WireError::Static(text).into());
                 }
-                self.registry.flush(stage, dry_run)?;
+                self.registry.flush(stage, speculation)?;
                 // Functions are recompiled on their next call.
                 self.machine.reset();
                 Writer::new(out, asks.proto).ok();
                 Ok(())
             }
-            _ => self.function_command(stage, dry_run, asks, out),
+            _ => self.function_command(stage, speculation, asks, out),
         }
     }
 
     fn eval(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -185,15 +185,15 @@ impl Interpreter {
         let script = Script::new(&asks.argv[1]);
         if !self.registry.use_evaluated(&script.sha) {
             self.machine.compile(&script)?;
-            self.registry.cache_eval_script(stage, dry_run, &script)?;
+            self.registry.cache_eval_script(stage, speculation, &script)?;
         }
-        self.run(stage, dry_run, asks, (&script, keys, args), out)
+        self.run(stage, speculation, asks, (&script, keys, args), out)
     }
 
     fn eval_sha(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -202,25 +202,25 @@ impl Interpreter {
         let Some(body) = self.registry.body(stage, &sha) else {
             // EVAL may have cached it on another shard.
             if self.registry.db == Db::STAGE && !stage.engine()?.units().owns_all() {
-                dry_run.leave_shard(stage)?;
+                speculation.leave_shard(stage)?;
             }
             return Err(NO_SCRIPT.into());
         };
         let script = Script { sha, body: &body };
-        self.run(stage, dry_run, asks, (&script, keys, args), out)
+        self.run(stage, speculation, asks, (&script, keys, args), out)
     }
 
     fn run(
         &mut self,
         stage: &mut dyn ScriptEnv,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         asks: &ScriptRequest<'_>,
         (script, keys, args): (&Script<'_>, Argv<'_>, Argv<'_>),
         out: &mut Vec<u8>,
     ) -> Outcome {
         let is_read = matches!(asks.spec.id, CommandId::EvalRo | CommandId::EvalShaRo);
-        let rights = rights(stage, dry_run, script.flags()?, is_read, asks)?;
-        let mut host = ScriptHost::new(stage, dry_run, asks.db, rights, asks.user);
+        let rights = rights(stage, speculation, script.flags()?, is_read, asks)?;
+        let mut host = ScriptHost::new(stage, speculation, asks.db, rights, asks.user);
         host.set_read_hook(asks.note_read);
         self.machine.run(&mut host, script, keys, args, asks.proto, out);
         host.fatal.map_or(Ok(()), |fatal| Err(fatal.into()))
@@ -230,7 +230,7 @@ impl Interpreter {
 /// Derives a script's or function's permissions from its flags.
 fn rights(
     stage: &mut dyn ScriptEnv,
-    dry_run: &mut DryRun,
+    speculation: &mut Speculation,
     flags: Flags,
     is_read: bool,
     asks: &ScriptRequest<'_>,
@@ -243,7 +243,7 @@ fn rights(
     if writes
         && flags.declared
         && !flags.allow_oom
-        && let Some(rejection) = dry_run.admit_script(stage, asks.db)?
+        && let Some(rejection) = speculation.admit_script(stage, asks.db)?
     {
         return Err(rejection.into());
     }

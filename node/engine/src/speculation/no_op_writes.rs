@@ -10,7 +10,7 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
 use cairn_store::Db;
 
-use super::{DirectEnv, DryRun};
+use super::{DirectEnv, Speculation};
 use crate::base::failure::Fatal;
 use crate::commands::streams::StreamReadRequest;
 use crate::entry::engine::Engine;
@@ -44,12 +44,12 @@ pub fn may_be_poll(op: &OpRef<'_>) -> bool {
     }
 }
 
-impl DryRun {
+impl Speculation {
     /// Executes a command speculatively. Returns true if it needs no log entry, with its reply in
     /// `w`. Otherwise the caller must roll back and execute it normally.
     ///
     /// # Errors
-    /// As [`DryRun::execute`].
+    /// As [`Speculation::execute`].
     pub fn poll(
         &mut self,
         engine: &mut Engine,
@@ -115,7 +115,7 @@ mod tests {
         let (mut op, mut reply) = (Vec::new(), Vec::new());
         encode(&mut op, fixture.db, line);
         let mut rehearsal =
-            DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
+            Speculation::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
         fixture.engine.begin_speculation(false);
         let (op, w) = (OpRef::decode(&op).unwrap(), &mut Writer::new(&mut reply, Proto::Resp2));
         let is_unlogged = rehearsal.poll(&mut fixture.engine, &op, w).unwrap();

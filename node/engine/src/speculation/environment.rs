@@ -10,7 +10,7 @@ use cairn_protocol::{WireError, database, fuel};
 use cairn_store::{Db, View};
 
 use super::scripts::ReadHook;
-use super::{CallDispatcher, DryRun, ScriptPermissions};
+use super::{CallDispatcher, ScriptPermissions, Speculation};
 use crate::base::failure::Fatal;
 use crate::base::seeded_rng::OpEnv;
 use crate::capacity::speculation::Shortage;
@@ -22,10 +22,10 @@ pub trait ScriptEnv {
     /// Executes an engine command and records it if it changes anything.
     ///
     /// # Errors
-    /// As [`DryRun::execute`]. The script must abort.
+    /// As [`Speculation::execute`]. The script must abort.
     fn execute(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         command: (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal>;
@@ -67,7 +67,7 @@ pub trait ScriptEnv {
     /// reply, if the server does not handle it.
     ///
     /// # Errors
-    /// As [`DryRun::execute`], if the script must be rerun in another environment.
+    /// As [`Speculation::execute`], if the script must be rerun in another environment.
     fn call_server(
         &mut self,
         command: (&'static Spec, Db, Argv<'_>),
@@ -121,11 +121,11 @@ impl<'a> DirectEnv<'a> {
 impl ScriptEnv for DirectEnv<'_> {
     fn execute(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        dry_run.execute(self.engine, spec, db, argv, w)
+        speculation.execute(self.engine, spec, db, argv, w)
     }
 
     fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
@@ -184,7 +184,7 @@ impl ScriptEnv for DirectEnv<'_> {
 /// The host that the Lua machine calls during one script.
 pub(super) struct ScriptHost<'s> {
     stage: &'s mut dyn ScriptEnv,
-    dry_run: &'s mut DryRun,
+    speculation: &'s mut Speculation,
     calls: CallDispatcher<'s>,
     /// Time limit for loading a library, on the environment's clock.
     loads_until: Option<Duration>,
@@ -195,13 +195,13 @@ pub(super) struct ScriptHost<'s> {
 impl<'s> ScriptHost<'s> {
     pub(super) fn new(
         stage: &'s mut dyn ScriptEnv,
-        dry_run: &'s mut DryRun,
+        speculation: &'s mut Speculation,
         db: Db,
         rights: ScriptPermissions,
         user: Option<&[u8]>,
     ) -> ScriptHost<'s> {
         let calls = CallDispatcher::new(db, rights, user);
-        ScriptHost { stage, dry_run, calls, loads_until: None, fatal: None }
+        ScriptHost { stage, speculation, calls, loads_until: None, fatal: None }
     }
 
     /// Sets the callback to run before each of the script's reads.
@@ -221,7 +221,7 @@ impl Host for ScriptHost<'_> {
         let mut w = Writer::new(out, proto);
         let called = match self.fatal {
             Some(_) => return w.error_text("ERR the script has ended"),
-            None => fuel::catch(|| self.calls.call(self.dry_run, self.stage, argv, &mut w))
+            None => fuel::catch(|| self.calls.call(self.speculation, self.stage, argv, &mut w))
                 .unwrap_or_else(|cut_off| Err(cut_off.into())),
         };
         if let Err(fatal) = called {

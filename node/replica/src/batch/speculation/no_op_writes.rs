@@ -4,7 +4,7 @@
 use std::iter;
 use std::mem;
 
-use cairn_engine::{DryRun, Engine, OpEnv, Touch, may_be_poll};
+use cairn_engine::{Engine, OpEnv, Speculation, Touch, may_be_poll};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::blocking::is_null_reply;
 use cairn_protocol::ids::Term;
@@ -28,13 +28,13 @@ impl Batch {
             && leaf_operations(operations(&self.writes)).all(|op| may_be_poll(&op))
             && self.staged.is_none()
             && !self.has_deliveries()
-            && !self.has_dry_run()
+            && !self.has_speculation()
             && (self.touch == Touch::Use || !self.logs_reads && !self.has_transaction())
     }
 
     /// Executes its operations speculatively. Returns true if nothing changed; the batch then holds
-    /// only recorded replies, until [`Batch::undo_dry_run`].
-    pub(crate) fn dry_run_polls(&mut self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {
+    /// only recorded replies, until [`Batch::undo_speculation`].
+    pub(crate) fn speculate_polls(&mut self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {
         let mut told = mem::take(&mut self.told);
         let mut effort_bytes = 0;
         let is_unchanged = operations(&self.writes).flatten().all(|op| {
@@ -45,7 +45,7 @@ impl Batch {
             });
             effort_bytes <= EFFORT_BYTES_MAX
                 && !needs_receipt
-                && self.record_poll(engine, DryRun::new(at, version), &op, &mut told)
+                && self.record_poll(engine, Speculation::new(at, version), &op, &mut told)
         });
         self.told = told;
         if !is_unchanged {
@@ -53,7 +53,7 @@ impl Batch {
             return false;
         }
         let answered = |step: &Step| match step.source {
-            Source::Write => Step { source: Source::DryRun, len: 0, ..*step },
+            Source::Write => Step { source: Source::Speculation, len: 0, ..*step },
             _ => *step,
         };
         let steps = self.steps.iter().map(answered).collect();
@@ -72,7 +72,7 @@ impl Batch {
     fn record_poll(
         &self,
         engine: &mut Engine,
-        mut dry_run: DryRun,
+        mut speculation: Speculation,
         op: &OpRef<'_>,
         told: &mut RecordedReplies,
     ) -> bool {
@@ -88,20 +88,22 @@ impl Batch {
         for part in parts().chain(iter::once(*op).filter(|_| body.is_none())) {
             // On failure, fall back to logging the operation. That path hits the same failure and
             // handles it.
-            if !dry_run.poll(engine, &part, &mut Writer::new(replies, self.proto)).unwrap_or(false)
+            if !speculation
+                .poll(engine, &part, &mut Writer::new(replies, self.proto))
+                .unwrap_or(false)
             {
                 return false;
             }
             ends.push(replies.len());
         }
-        let (ends, effects) = (first..ends.len(), dry_run.effects());
+        let (ends, effects) = (first..ends.len(), speculation.effects());
         steps.push(RecordedStep { start, from, ends, counts_exec, effects });
         true
     }
 
-    /// Undoes [`Batch::dry_run_polls`] and discards its replies.
+    /// Undoes [`Batch::speculate_polls`] and discards its replies.
     pub(crate) fn undo_polls(&mut self) {
-        self.undo_dry_run();
+        self.undo_speculation();
         self.discard_replies();
         self.failed.clear();
         self.split.iter_mut().for_each(Vec::clear);
@@ -130,12 +132,12 @@ impl Batch {
 
     /// Speculatively executes [`Self::first_attempt`]. Returns true if it found no data and changed
     /// nothing.
-    pub(crate) fn dry_run_attempt(&self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {
+    pub(crate) fn speculate_attempt(&self, engine: &mut Engine, at: OpEnv, version: u16) -> bool {
         let Some(attempt) = self.first_attempt() else { return false };
         let (op, mut reply) = (attempt.waiter.decoded_op(), Vec::new());
         let mut w = Writer::new(&mut reply, attempt.waiter.proto());
         engine.effort(&op) <= EFFORT_BYTES_MAX
-            && DryRun::new(at, version).poll(engine, &op, &mut w).unwrap_or(false)
+            && Speculation::new(at, version).poll(engine, &op, &mut w).unwrap_or(false)
             && is_null_reply(&reply)
     }
 

@@ -10,7 +10,7 @@ use crate::entry::transaction::encode_exec;
 /// Dry-runs commands and returns their replies and the recorded operations.
 fn run_dry(fixture: &mut TestEngine, at: OpEnv, commands: &[&str]) -> (Vec<String>, Vec<u8>) {
     fixture.engine.begin_speculation(false);
-    let mut rehearsal = DryRun::new(at, ENGINE_VERSION);
+    let mut rehearsal = Speculation::new(at, ENGINE_VERSION);
     let answer = |command: &&str| {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let (argv, mut reply) = (Argv::from(&words[..]), Vec::new());
@@ -118,11 +118,11 @@ fn before_v4_each_speculative_write_is_limit_checked() {
 }
 
 #[test]
-fn before_v4_oom_invalidates_the_dry_run() {
+fn before_v4_oom_invalidates_the_speculation() {
     let mut fixture = TestEngine::before_upgrade();
     fixture.check(&[("RPUSH jobs a", ":1")]);
     fixture.limit_free_space(100_000);
-    let mut rehearsal = DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, 3);
+    let mut rehearsal = Speculation::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, 3);
     fixture.engine.begin_speculation(false);
     for (command, is_spoiled) in [("RPOP jobs", false), ("SETRANGE k 200000 x", true)] {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
@@ -147,7 +147,7 @@ fn script_times_are_unique() {
 }
 
 #[test]
-fn dry_run_uses_the_entry_version() {
+fn speculation_uses_the_entry_version() {
     let at = OpEnv { now_ms: 1, seed: 1 };
     let commands = ["XADD s 1 f v", "XGROUP CREATE s g 1 ENTRIESREAD 9", "XINFO GROUPS s"];
     let (replies, _) = run_dry(&mut TestEngine::new(), at, &commands);
@@ -155,7 +155,7 @@ fn dry_run_uses_the_entry_version() {
 }
 
 #[test]
-fn dry_run_is_not_final_if_replay_would_differ() {
+fn speculation_is_not_final_if_replay_would_differ() {
     let absent: String = (0..200).map(|n| format!(" {n} absent:{n}")).collect();
     for (command, is_final) in [
         ("ZADD z 2 a", true),
@@ -169,7 +169,7 @@ fn dry_run_is_not_final_if_replay_would_differ() {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let (argv, mut w) = (Argv::from(&words[..]), Writer::suppressed());
         let mut rehearsal =
-            DryRun::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
+            Speculation::new(OpEnv { now_ms: fixture.now_ms(), seed: 1 }, ENGINE_VERSION);
         fixture.engine.begin_speculation(false);
         let spec = resolve(argv).expect("a command");
         rehearsal.execute(&mut fixture.engine, spec, Db(0), argv, &mut w).expect("a sound pool");

@@ -1,6 +1,6 @@
-//! Applying a dry run's operations reproduces it exactly, for random commands of every kind.
+//! Applying a speculation's operations reproduces it exactly, for random commands of every kind.
 
-use cairn_engine::{DryRun, ENGINE_VERSION, OpEnv, encode_exec, state_hash};
+use cairn_engine::{ENGINE_VERSION, OpEnv, Speculation, encode_exec, state_hash};
 use cairn_protocol::command::{Flags, resolve};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
@@ -37,12 +37,12 @@ fn run_dry(
     rng: &mut Rng,
     most: u64,
     seed: u64,
-) -> (DryRun, Vec<Vec<u8>>, Option<IdlePoll>) {
+) -> (Speculation, Vec<Vec<u8>>, Option<IdlePoll>) {
     let style = RequestParams { keys: 4, members: 200, typical: 40, now_ms: START_MS };
     let style =
         if rng.one_in(8) { style } else { RequestParams { members: 12, typical: 4, ..style } };
     // Use the timestamp and seed of an entry's first operation.
-    let mut rehearsal = DryRun::new(OpEnv { now_ms: replica.now_ms, seed }, ENGINE_VERSION);
+    let mut rehearsal = Speculation::new(OpEnv { now_ms: replica.now_ms, seed }, ENGINE_VERSION);
     // Pausable speculation runs on a copy of the root.
     replica.engine.begin_speculation(rng.one_in(4));
     let mut told = Vec::new();
@@ -78,7 +78,7 @@ fn hash(replica: &Replica) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn dry_run_rolls_back_cleanly_and_matches_apply() {
+fn speculation_rolls_back_cleanly_and_matches_apply() {
     for seed in seeds(12) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
@@ -144,5 +144,5 @@ fn kept_speculation_matches_replay() {
             }
         }
     }
-    assert!(kept > 100, "only {kept} trials were kept");
+    assert!(kept > 100, "only {kept} speculations were kept");
 }

@@ -1,4 +1,4 @@
-//! Script dry runs and effects replication.
+//! Executes scripts speculatively, so that their effects can be replicated.
 //!
 //! Only the shard's leader runs a script, speculatively. The operations that changed something are
 //! recorded and proposed as one transaction. Applied to the same state with the same timestamp and
@@ -52,7 +52,7 @@ const OPERATIONS_BYTES_MAX: usize = 1 << 30;
 
 /// Records the operations of a script, or of a transaction that contains scripts.
 #[derive(Debug)]
-pub struct DryRun {
+pub struct Speculation {
     at: OpEnv,
     /// The time that scripts see.
     now_us: u64,
@@ -70,11 +70,11 @@ pub struct DryRun {
     admission: Admission,
 }
 
-impl DryRun {
-    /// Starts a dry run for a transaction with the timestamp and seed of `at`. All replicas must
+impl Speculation {
+    /// Starts a speculation for a transaction with the timestamp and seed of `at`. All replicas must
     /// support `engine_version`.
-    pub fn new(at: OpEnv, engine_version: u16) -> DryRun {
-        DryRun {
+    pub fn new(at: OpEnv, engine_version: u16) -> Speculation {
+        Speculation {
             at,
             now_us: at.now_ms * 1000,
             rng: SeededRng::new(at.seed),
@@ -87,11 +87,11 @@ impl DryRun {
         }
     }
 
-    /// Reuses an earlier dry run's buffer.
+    /// Reuses an earlier speculation's buffer.
     #[must_use]
-    pub fn with_buffer(self, mut ops: Vec<u8>) -> DryRun {
+    pub fn with_buffer(self, mut ops: Vec<u8>) -> Speculation {
         ops.clear();
-        DryRun { ops, ..self }
+        Speculation { ops, ..self }
     }
 
     /// Returns the buffer for reuse.
@@ -107,8 +107,8 @@ impl DryRun {
 
     /// Sets the Unix time in microseconds that `TIME` returns to scripts.
     #[must_use]
-    pub fn with_clock(self, now_us: u64) -> DryRun {
-        DryRun { now_us, ..self }
+    pub fn with_clock(self, now_us: u64) -> Speculation {
+        Speculation { now_us, ..self }
     }
 
     /// Returns the encoded operations that changed data, concatenated.
@@ -161,7 +161,7 @@ impl DryRun {
         }
     }
 
-    /// Returns the time set by [`DryRun::with_clock`], or else the dry run's timestamp.
+    /// Returns the time set by [`Speculation::with_clock`], or else the speculation's timestamp.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
@@ -328,8 +328,8 @@ impl Engine {
         self.enter_speculation();
     }
 
-    /// Whether the speculative writes may be kept, provided their dry runs [are
-    /// final](DryRun::is_final). They send no notifications, so there must be no observers.
+    /// Whether the speculative writes may be kept, provided their speculations [are
+    /// final](Speculation::is_final). They send no notifications, so there must be no observers.
     pub fn may_keep_speculation(&self) -> bool {
         // During speculative execution, the clients' watches are swapped into `no_watches`.
         let watches = &self.no_watches;

@@ -12,7 +12,7 @@ use cairn_protocol::{WireError, database, event};
 use cairn_store::Db;
 
 use super::scripts::ReadHook;
-use super::{DryRun, ScriptEnv, database_names};
+use super::{ScriptEnv, Speculation, database_names};
 use crate::base::failure::Fatal;
 use crate::commands::sort;
 use crate::entry::ownership::may_span_shards;
@@ -61,10 +61,10 @@ impl CallDispatcher<'_> {
     /// Executes one command and writes its reply or rejection to `w`.
     ///
     /// # Errors
-    /// As [`DryRun::execute`].
+    /// As [`Speculation::execute`].
     pub(super) fn call(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         stage: &mut dyn ScriptEnv,
         argv: Argv<'_>,
         w: &mut Writer<'_>,
@@ -79,24 +79,26 @@ impl CallDispatcher<'_> {
         });
         if let Some(words) = instead {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            return self.call(dry_run, stage, Argv::from(&words[..]), w);
+            return self.call(speculation, stage, Argv::from(&words[..]), w);
         }
         match admitted {
             Err(ref rejection) => w.error(rejection),
             Ok(spec) if matches!(spec.id, CommandId::Publish | CommandId::SPublish) => {
-                dry_run.publish(spec, self.db, argv)?;
+                speculation.publish(spec, self.db, argv)?;
                 let receivers = stage.receivers(self.db, spec.id == CommandId::SPublish, &argv[1]);
                 w.int(i64::try_from(receivers).unwrap_or(i64::MAX));
             }
             Ok(spec) if spec.answered_by == AnsweredBy::Server => {
-                if !self.answer(spec, dry_run.now_us(), argv, w)
+                if !self.answer(spec, speculation.now_us(), argv, w)
                     && !stage.call_server((spec, self.db, argv), self.user.as_deref(), w)?
                 {
                     w.error(&NOT_ALLOWED);
                 }
             }
-            Ok(spec) if may_block(spec, argv) => self.attempt(dry_run, stage, (spec, argv), w)?,
-            Ok(spec) => self.execute(dry_run, stage, (spec, argv), w)?,
+            Ok(spec) if may_block(spec, argv) => {
+                self.attempt(speculation, stage, (spec, argv), w)?
+            }
+            Ok(spec) => self.execute(speculation, stage, (spec, argv), w)?,
         }
         if let Ok(spec) = admitted {
             stage.trace((spec, self.db, argv));
@@ -123,7 +125,7 @@ impl CallDispatcher<'_> {
     /// Executes the non-blocking form of a blocking command.
     fn attempt(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         stage: &mut dyn ScriptEnv,
         (spec, argv): (&'static Spec, Argv<'_>),
         w: &mut Writer<'_>,
@@ -135,11 +137,11 @@ impl CallDispatcher<'_> {
                     w.error(&rejection);
                     return Ok(());
                 }
-                None => return self.execute(dry_run, stage, (spec, argv), w),
+                None => return self.execute(speculation, stage, (spec, argv), w),
             };
         let op = OpRef::decode(&op).expect("`parse_blocking` has just encoded it");
         let start = w.position();
-        self.execute(dry_run, stage, (op.command.spec(), op.argv()), w)?;
+        self.execute(speculation, stage, (op.command.spec(), op.argv()), w)?;
         if shape != ReplyShape::Same {
             let mut shaped = Vec::new();
             shape.write(w.since(start), &mut shaped);
@@ -152,7 +154,7 @@ impl CallDispatcher<'_> {
     /// Executes an engine command, if the shard owns its keys.
     fn execute(
         &mut self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         stage: &mut dyn ScriptEnv,
         (spec, argv): (&'static Spec, Argv<'_>),
         w: &mut Writer<'_>,
@@ -163,15 +165,15 @@ impl CallDispatcher<'_> {
         if stage.is_misrouted((spec, self.db, argv))
             || may_span_shards(spec) && stage.engine()?.units().spans_shards(spec, self.db)
         {
-            dry_run.leave_shard(stage)?;
+            speculation.leave_shard(stage)?;
             w.error(&NOT_LOCAL);
         } else if spec.data_flow.is_some()
             && let Some(rejection) = stage.engine()?.check_cross_shard(spec, self.db, argv)
         {
-            dry_run.leave_shard(stage)?;
+            speculation.leave_shard(stage)?;
             w.error(&rejection);
         } else if !self.rights.is_admitted
-            && let Some(rejection) = dry_run.admit(stage, (spec, self.db, argv))?
+            && let Some(rejection) = speculation.admit(stage, (spec, self.db, argv))?
         {
             w.error(&rejection);
         } else {
@@ -184,7 +186,7 @@ impl CallDispatcher<'_> {
             if event::is_recorded(spec.id) {
                 let user = self.user.as_deref().unwrap_or(b"default");
                 return event::sign(argv, user, |it| {
-                    stage.execute(dry_run, (spec, self.db, it), w)
+                    stage.execute(speculation, (spec, self.db, it), w)
                 });
             }
             if spec.id == CommandId::Restore
@@ -192,27 +194,27 @@ impl CallDispatcher<'_> {
             {
                 let mut words: Vec<&[u8]> = argv.iter().collect();
                 words[3] = &known;
-                return stage.execute(dry_run, (spec, self.db, Argv::from(&words[..])), w);
+                return stage.execute(speculation, (spec, self.db, Argv::from(&words[..])), w);
             }
             let by_name = match sort::rewrite_nosort_as_alpha(spec, argv) {
-                Some(by_name) if self.is_set(dry_run, stage, &argv[1])? => by_name,
-                _ => return stage.execute(dry_run, (spec, self.db, argv), w),
+                Some(by_name) if self.is_set(speculation, stage, &argv[1])? => by_name,
+                _ => return stage.execute(speculation, (spec, self.db, argv), w),
             };
-            stage.execute(dry_run, (spec, self.db, Argv::from(&by_name[..])), w)?;
+            stage.execute(speculation, (spec, self.db, Argv::from(&by_name[..])), w)?;
         }
         Ok(())
     }
 
     fn is_set(
         &self,
-        dry_run: &mut DryRun,
+        speculation: &mut Speculation,
         stage: &mut dyn ScriptEnv,
         key: &[u8],
     ) -> Result<bool, Fatal> {
         let (spec, mut type_reply) = (CommandId::Type.spec(), Vec::new());
         let words = [&b"TYPE"[..], key];
         let mut w = Writer::new(&mut type_reply, Proto::Resp2);
-        stage.execute(dry_run, (spec, self.db, Argv::from(&words)), &mut w)?;
+        stage.execute(speculation, (spec, self.db, Argv::from(&words)), &mut w)?;
         Ok(type_reply == b"+set\r\n")
     }
 
