@@ -145,7 +145,7 @@ impl Proposer {
                     self.taken.push_front(submission);
                     return self.speculate(replica);
                 }
-                later => self.postpone(replica, &mut draft, submission, later)?,
+                later => self.postpone(&mut draft, submission, later)?,
             }
         }
         Some(draft.finish(self.now_ms, self.seeds.next_seed(), evicts))
@@ -271,7 +271,6 @@ impl Proposer {
     /// Returns a batch to the queue, and ends the entry. Returns `None` if proposing must wait.
     fn postpone(
         &mut self,
-        replica: &Replica,
         draft: &mut Draft,
         submission: Arc<Submission>,
         verdict: Verdict,
