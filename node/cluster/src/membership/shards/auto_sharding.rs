@@ -9,10 +9,10 @@ use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
-use super::advice::{large_whole_databases, unplaced_bytes};
-use super::plan::{ClusterView, shard_count};
+use super::advice::unplaced_bytes;
+use super::plan::{ClusterView, is_resharding, shard_count};
 use super::reshard;
-use crate::membership::placement::{self, Balance, ClusterState, Replicas, final_balance};
+use crate::membership::placement::{self, ClusterState, Replicas, final_balance, forecast};
 
 /// Memory is short from this fill on, which leaves time to move the data.
 const SHORT_FILL: f64 = 0.7;
@@ -25,6 +25,8 @@ const SKEW_MAX: f64 = 1.085;
 /// A split that misses that aim must still divide the fullest node's data by this much. The skew would
 /// not do: it counts empty shards too, so more of them always reduce it.
 const GAIN_MIN: f64 = 1.03;
+/// The parts of a shard are unequal, so a drain counts on them being larger by this fraction.
+const DRAIN_MARGIN_DIVISOR: u64 = 16;
 /// The replicas that a node starts with if fewer would not be even, and that the smallest holds at most.
 const REPLICAS_PER_NODE: (u64, u64) = (3, 20);
 
@@ -71,7 +73,7 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
         return even_from(nodes.div_ceil(nodes - replicas) as usize, &all);
     }
     let fewest = even_from(2, &capacities);
-    let bytes = total_bytes(map, seen);
+    let bytes: u64 = map.shards.keys().chain([&ShardId::FIRST]).map(|it| seen.bytes(*it)).sum();
     let is_sparse = (bytes as f64) * (replicas as f64) < MERGE_FILL * capacity_bytes as f64;
     if current > most || current > fewest && is_sparse {
         return fewest;
@@ -81,7 +83,7 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
         0 => first_shards(map, seen, &situation, fewest),
         _ => existing_shards(map, seen),
     };
-    let balance = |parts| balance_after_split(&situation, &parents, parts);
+    let balance = |parts| final_balance(&after_split(&situation, &parents, parts));
     let (count, now) = (parents.len().max(1), balance(1));
     let (is_needed, mut best) = (now.fullest >= SHORT_FILL, (1, now));
     if is_needed && current > 0 && best.1.skew > SKEW_MAX {
@@ -108,23 +110,18 @@ pub(super) fn wanted_count(map: &ShardMap, seen: &ClusterView) -> usize {
     current.max(fewest * usize::from(current == 0)) * best.0
 }
 
-/// Returns the number of shards with which the data would fit on the nodes that are not draining.
+/// Returns a larger number of shards with which the draining nodes' replicas would fit on the others.
 pub(super) fn count_for_drain(map: &ShardMap, seen: &ClusterView) -> Option<usize> {
-    let (current, capacities) = (shard_count(map), seen.capacities());
-    let replicas = u64::from(map.replicas.max(1));
-    let bytes = total_bytes(map, seen);
-    let has_space = SKEW_MAX * (bytes * replicas) as f64 <= capacities.iter().sum::<u64>() as f64;
-    let most = (REPLICAS_PER_NODE.1 * capacities.len() as u64 / replicas) as usize;
-    let mut counts = (1..=most).map(|parts| parts * current).take_while(|count| *count <= most);
-    let is_possible = has_space
-        && !seen.has_snapshots(map)
-        && map.groups().all().iter().all(|group| !group.is_total())
-        && large_whole_databases(map, seen).is_empty();
-    counts.find(|count| is_possible && is_even(*count, replicas, &capacities))
-}
-
-fn total_bytes(map: &ShardMap, seen: &ClusterView) -> u64 {
-    map.shards.keys().chain([&ShardId::FIRST]).map(|shard| seen.bytes(*shard)).sum()
+    if is_resharding(map) || seen.has_snapshots(map) {
+        return None;
+    }
+    let (situation, mut parents) = (seen.placement_state(map), existing_shards(map, seen));
+    parents.iter_mut().for_each(|it| it.bytes += it.bytes / DRAIN_MARGIN_DIVISOR);
+    let all_replicas = REPLICAS_PER_NODE.1 as usize * seen.capacities().len();
+    let most = (all_replicas / usize::from(map.replicas.max(1))).min(SHARDS_MAX);
+    let fits =
+        |parts: &usize| forecast(&after_split(&situation, &parents, *parts)).unplaced_bytes == 0;
+    (2..=most.checked_div(parents.len())?).find(fits).map(|parts| parts * parents.len())
 }
 
 /// Whether `count` shards of equal size can fill the nodes evenly.
@@ -186,8 +183,8 @@ fn first_shards(
     each.collect()
 }
 
-/// Returns the balance that placement reaches once each parent is split into `parts`.
-fn balance_after_split(situation: &ClusterState, parents: &[Parent], parts: usize) -> Balance {
+/// Returns the input of placement once each parent is split into `parts`.
+fn after_split(situation: &ClusterState, parents: &[Parent], parts: usize) -> ClusterState {
     let children = parents.iter().flat_map(|parent| {
         let share_bytes =
             parent.bytes.saturating_sub(parent.whole_bytes.iter().sum()) / parts as u64;
@@ -200,5 +197,5 @@ fn balance_after_split(situation: &ClusterState, parents: &[Parent], parts: usiz
         })
     });
     let shards = (1..).map(ShardId).zip(children).collect();
-    final_balance(&ClusterState { shards, nodes: situation.nodes.clone(), ..*situation })
+    ClusterState { shards, nodes: situation.nodes.clone(), ..*situation }
 }

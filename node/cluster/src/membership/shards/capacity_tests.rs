@@ -170,17 +170,25 @@ fn a_first_split_suits_the_members_and_the_nodes_that_wait() {
 // Promise: operations/scaling.md#shrink-a-cluster
 #[test]
 fn shards_split_if_they_are_too_large_for_the_nodes_that_stay() {
-    for (percent, fits) in [(70, true), (90, false)] {
-        let mut model = Model::new(3, &[2; 3]);
-        model.grow(6, &[2]);
-        model.slot_bytes = model.slot_bytes * percent / 100;
-        model.map.draining.insert(NodeId(5));
-        let seen = model.view();
-        assert!(advice::unplaced_bytes(&model.map, &seen) > 0);
-        assert_eq!(auto_sharding::count_for_drain(&model.map, &seen).is_some(), fits);
-        model.follow_data();
-        let is_drained = model.map.shards.values().all(|it| !it.nodes.contains(&NodeId(5)));
-        assert_eq!(is_drained, fits);
+    for (nodes, staying) in [(6, 5), (6, 4), (9, 8), (9, 6), (9, 4), (12, 7)] {
+        for percent in [50, 65, 80, 105] {
+            let mut model = Model::new(3, &[2; 3]);
+            model.grow(nodes as usize, &[2]);
+            model.slot_bytes = model.slot_bytes * percent / 100 * staying / nodes;
+            model.map.draining.extend((staying..nodes).map(NodeId));
+            let seen = model.view();
+            let is_accepted = advice::unplaced_bytes(&model.map, &seen) == 0
+                || auto_sharding::count_for_drain(&model.map, &seen).is_some();
+            (0..3).for_each(|_| model.follow_data());
+            let is_drained =
+                model.map.shards.values().flat_map(|it| &it.nodes).all(|it| it.0 < staying);
+            let fits = percent < 100;
+            assert_eq!(
+                (is_accepted, is_drained),
+                (fits, fits),
+                "{nodes} to {staying} at {percent}%"
+            );
+        }
     }
 }
 
@@ -253,8 +261,8 @@ fn too_few_shards_for_a_new_node_are_reported() {
     model.capacities.push(2 * GIB);
     model.settle();
     let advice = advice::to_split(&model.map, &model.view()).expect("two nodes stay full");
-    assert!(advice.remedy.contains("cairn cluster shards 12"), "{advice:?}");
-    model.reshard(12).expect("it fits");
+    assert!(advice.remedy.contains("cairn cluster shards 8"), "{advice:?}");
+    model.reshard(8).expect("it fits");
     model.fill();
     assert_eq!(advice::to_split(&model.map, &model.view()), None);
 }

@@ -759,10 +759,10 @@ impl ShardManager {
                 1 => "add a node or delete data",
                 _ => "add a node, delete data, or have fewer replicas with CAIRN.CLUSTER REPLICAS",
             };
-            // `auto` splits shards that are too large for the other nodes.
-            let finer = auto_sharding::count_for_drain(map, &self.cluster_view(map));
-            if !self.is_auto(map) || finer.is_none_or(|count| count <= plan::shard_count(map)) {
-                self.check_space(map, remedy)?;
+            if let Err(why) = self.check_space(map, remedy) {
+                // `auto` splits shards that are too large for the other nodes.
+                let finer = || auto_sharding::count_for_drain(map, &self.cluster_view(map));
+                self.is_auto(map).then(finer).flatten().ok_or(why)?;
             }
         }
         Ok(format!("node {node} is being drained"))
