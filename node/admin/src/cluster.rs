@@ -119,7 +119,7 @@ fn remove(node: &mut Poller<'_>, names: &[String]) -> Result<(), String> {
             for id in begun {
                 node.request(&["undrain", id], &[])?;
             }
-            return emptied;
+            return emptied.map_err(|why| format!("no node was removed: {why}"));
         }
     }
     leaving.iter().try_for_each(|(id, (name, _))| {

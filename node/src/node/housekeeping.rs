@@ -111,7 +111,7 @@ impl Node {
     /// Warns if `--memory` differs from the cluster's committed limit, which takes precedence.
     /// Returns false while that limit is unknown.
     fn compare_limit(&self) -> bool {
-        if self.shared.shards.is_sharded() {
+        if self.shared.shard_manager.stored_map().is_some() {
             // There is nothing to compare: the shards' limits are continuously recomputed from each
             // node's `--memory`.
             return true;

@@ -210,7 +210,9 @@ fn values_too_large_to_pass_between_shards_are_noticed() {
     call_ok(address, &["RENAME", "small", "other"]);
     assert_eq!(rejected(), json!({}));
     call_ok(address, &["SETRANGE", "large", "20000000", "end"]);
-    call_ok(address, &["RENAME", "large", "other"]);
+    for (from, to) in [("large", "{large}2"), ("{large}2", "other")] {
+        call_ok(address, &["RENAME", from, to]);
+    }
     assert_eq!(rejected(), json!({"0": ["RENAME"]}));
     call_ok(address, &["EVAL", "return redis.call('COPY', 'other', 'copy')", "0"]);
     assert_eq!(rejected(), json!({"0": ["COPY", "RENAME"]}));
@@ -232,6 +234,10 @@ fn counts_stay_right_while_a_database_is_sharded_and_made_whole() {
         while !changes.is_finished() {
             let info = connection.say("CAIRN.DB INFO");
             assert_eq!(info.field("keys").and_then(Reply::int), Some(500), "{info:?}");
+            assert_eq!(
+                connection.say("FT.INFO i").field("num_docs").and_then(Reply::int),
+                Some(500)
+            );
             let found = connection.say("FT.SEARCH i @t:{x} LIMIT 0 0");
             assert_eq!(found, Reply::List(b'*', Some(vec![Reply::Line(b':', b"500".into())])));
         }
@@ -248,8 +254,14 @@ fn a_rare_command_on_a_busy_connection_is_noticed() {
     };
     (0..100).for_each(|_| send(&["MGET a b", "MULTI", "SET a 1", "RENAME a b", "EXEC"]));
     assert_eq!(layout(node.address())["cross_slot_commands"], json!({}));
-    send(&["SWAPDB 1 2", "MULTI", "SET a 1", "FT.SEARCH index *", "EXEC"]);
-    assert_eq!(layout(node.address())["cross_slot_commands"], json!({"0": ["EXEC", "SWAPDB"]}));
+    send(&["SWAPDB 1 2", "MULTI", "SET a 1", "CAIRN.IN 3 FT.SEARCH index *", "EXEC"]);
+    send(&[
+        "CAIRN.IN ada SET k v",
+        "EVAL redis.call('SELECT','ada') 0",
+        "CAIRN.IN 4 CAIRN.DB FORGET",
+    ]);
+    let wanted = json!({"0": ["SELECT", "SWAPDB"], "3": ["EXEC"], "4": ["CAIRN.DB FORGET"]});
+    assert_eq!(layout(node.address())["cross_slot_commands"], wanted);
 }
 
 // Promise: operations/scaling.md#shrink-a-cluster

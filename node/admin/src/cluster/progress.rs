@@ -38,7 +38,7 @@ impl Progress {
         if let Some(why) = &blocked
             && self.blocked.get_or_insert((Instant::now(), bytes)).0.elapsed() >= BLOCKED_TIMEOUT
         {
-            return Err(format!("the change is still pending. {why}"));
+            return Err(format!("the change is blocked. {why}"));
         }
         if bytes > 0 {
             let total = self.bar.length().unwrap_or_default().max(bytes);

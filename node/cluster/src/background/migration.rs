@@ -384,7 +384,7 @@ impl Migrator {
                     },
                     Err(Obstacle { reason, is_oversized }) => {
                         blocked.get_or_insert(format!(
-                            "{run} cannot migrate to shard {to}, because {reason}"
+                            "the keys or named databases of slot {run} cannot migrate to shard {to}, because {reason}"
                         ));
                         rest = range.after(run.last).filter(|_| is_oversized);
                     }

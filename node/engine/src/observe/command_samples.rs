@@ -9,6 +9,7 @@ use cairn_protocol::command::keys::{copied_keys, keys_of};
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
+use cairn_protocol::slot::slot_of;
 use cairn_protocol::transaction::for_each_command;
 use cairn_store::{Db, View};
 use parking_lot::Mutex;
@@ -25,13 +26,16 @@ const KEY_BYTES_MAX: usize = 1024;
 /// The keys of one script, with their databases.
 pub type ScriptKeys = Vec<(u64, Vec<u8>)>;
 
+/// The database, with one number for all above 15, the command, and whether its keys share a slot.
+type SuspectKind = (u64, &'static str, bool);
+
 /// The samples since they were last taken.
 #[derive(Debug, Default)]
 pub struct CommandSamples {
     wanted: AtomicUsize,
     scripts: Mutex<Vec<ScriptKeys>>,
-    /// One operation for each command and each of databases 0 to 15, and for all others together.
-    suspects: Mutex<BTreeMap<(u64, &'static str), Vec<u8>>>,
+    /// One operation of each kind.
+    suspects: Mutex<BTreeMap<SuspectKind, Vec<u8>>>,
 }
 
 impl CommandSamples {
@@ -74,11 +78,13 @@ impl CommandSamples {
         }
     }
 
-    /// Offers a script's call of a keyless command, or a command that copies too much.
+    /// Offers a script's call that has no key or names another family, or a command that copies too much.
     #[cold]
     pub(crate) fn offer_suspect(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) {
         let mut suspects = self.suspects.lock();
-        let op = suspects.entry((db.min(CLASSIC), spec.name)).or_default();
+        let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
+        let is_one_slot = slots.next().is_some_and(|first| slots.all(|slot| slot == first));
+        let op = suspects.entry((db.min(CLASSIC), spec.name, is_one_slot)).or_default();
         if op.is_empty() {
             encode_op(op, spec.id, db, argv);
         }

@@ -110,7 +110,7 @@ impl CallDispatcher<'_> {
     fn resolve_databases(
         &self,
         stage: &mut dyn ScriptEnv,
-        spec: &Spec,
+        spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<Option<Vec<Vec<u8>>>, WireError> {
         let mut words = Ok(None);
@@ -118,6 +118,13 @@ impl CallDispatcher<'_> {
             stage.with_view(&mut |view| {
                 words = database_names::with_numbers(&view, (self.home, self.db), spec.id, argv)
             });
+            if let (Ok(Some(words)), None, Ok(engine)) = (&words, self.home, stage.engine()) {
+                let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+                let mut named = databases::numeric_args(spec.id, Argv::from(&words[..]));
+                if named.any(|(_, db)| Db(db).family() != self.db.family()) {
+                    engine.command_samples.offer_suspect(spec, self.db.0, argv);
+                }
+            }
         }
         Ok(words?.or_else(|| databases::rewrite_for_home(self.home?, spec.id, argv)))
     }

@@ -184,7 +184,9 @@ impl Connection {
             return Err(NextStep::RefreshMap(spec).into());
         }
         let db = self.caller.session.db;
-        if self.routes.table().is_none() || db < CLASSIC && !self.routes.sharded().contains(db) {
+        // A transaction can use other databases.
+        let is_whole = db < CLASSIC && !self.routes.sharded().contains(db);
+        if self.routes.table().is_none() || is_whole || spec.id == CommandId::Exec {
             self.routes.note_cross_slot(&self.caller.session, spec, argv);
         }
         if self.routes.table().is_none() {

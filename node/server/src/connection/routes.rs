@@ -2,7 +2,7 @@
 //!
 //! A connection has one *current* shard, to which its local reads and its pending batch belong.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -17,6 +17,7 @@ use cairn_host::clock;
 use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{CommandId, Spec, keys};
+use cairn_protocol::database::CLASSIC;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -372,13 +373,11 @@ impl Routes {
         argv: Argv<'_>,
     ) {
         let may_cross = match spec.keys {
-            // Tools look at databases and clean them up, which must not count as using history.
+            // Tools look at databases and drop their snapshots, which must not count as using history.
             [] => {
-                use CommandId::{DbAdopt, DbBranch, DbMerge, DbRollback, DbSnapshot, Exec, SwapDb};
-                matches!(
-                    spec.id,
-                    Exec | SwapDb | DbSnapshot | DbBranch | DbRollback | DbAdopt | DbMerge
-                )
+                use CommandId as Id;
+                matches!(spec.id, Id::Exec | Id::SwapDb | Id::DbForget | Id::DbSnapshot)
+                    || matches!(spec.id, Id::DbBranch | Id::DbRollback | Id::DbAdopt | Id::DbMerge)
             }
             _ => spec.id == CommandId::Move || keys::only_key(spec, argv).is_none(),
         };
@@ -391,17 +390,20 @@ impl Routes {
     fn sample_cross_slot(&mut self, session: &Session, spec: &'static Spec, argv: Argv<'_>) {
         let count = self.multi_key_commands;
         self.multi_key_commands = count.wrapping_add(1);
-        if count < KEY_SAMPLE || count.is_multiple_of(KEY_SAMPLE) {
+        let is_routed = self.table().is_some()
+            && (session.db >= CLASSIC || self.sharded().contains(session.db));
+        if !is_routed && (count < KEY_SAMPLE || count.is_multiple_of(KEY_SAMPLE)) {
             self.note_keys(session, spec, argv, if count < KEY_SAMPLE { 1 } else { KEY_SAMPLE });
         }
         let manager = &self.shared.shard_manager;
         match &session.queue {
             Some(queue) if spec.id == CommandId::Exec => {
-                let is_suspect = |op: OpRef<'_>| {
+                let is_suspect = |op: &OpRef<'_>| {
                     op.db != session.db || may_be_rejected(op.command.spec(), op.argv())
                 };
-                if operations(queue.ops()).flatten().any(is_suspect) {
-                    manager.record_cross_slot(session.db, spec, |map| {
+                let suspects = operations(queue.ops()).flatten().filter(is_suspect);
+                for db in BTreeSet::from_iter(suspects.map(|op| op.db)) {
+                    manager.record_cross_slot(db, spec, |map| {
                         target_of(map, session, spec, argv).is_err()
                             && check_commands(map, queue.ops()).is_err()
                     });

@@ -256,7 +256,7 @@ impl ShardManager {
     }
 
     /// Returns the map stored in the local replica of the first shard.
-    pub(super) fn stored_map(&self) -> Option<ShardMap> {
+    pub fn stored_map(&self) -> Option<ShardMap> {
         read_shard_map(&self.shards.first().replica().read().store().view())
     }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_protocol::command::Spec;
+use cairn_protocol::command::databases::has_names;
 use cairn_protocol::database::CLASSIC;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::slot_map::{ShardMap, ShardedDatabases};
@@ -37,7 +38,9 @@ impl ShardManager {
         let fails = |db: &u64| {
             fails(&ShardMap::by_slot(ShardedDatabases::from_iter([*db]).with_zero(*db == 0)))
         };
-        if let Some(db) = [ANY_DATABASE, 0, db].into_iter().find(fails) {
+        if let Some(db) =
+            [ANY_DATABASE, 0, db].into_iter().find(|db| !self.is_sharded(*db) && fails(db))
+        {
             self.cross_slot.lock().insert((db, spec.name), self.now());
         }
     }
@@ -51,8 +54,10 @@ impl ShardManager {
             let Ok(op) = OpRef::decode(&encoded) else { continue };
             let spec = op.command.spec();
             self.record_cross_slot(op.db, spec, |map| {
-                of_transaction(map, &encoded).is_err()
-                    && (spec.data_flow.is_some() || check_commands(map, &encoded).is_err())
+                // A script sees only the names on its own shard.
+                has_names(spec.id, op.argv())
+                    || of_transaction(map, &encoded).is_err()
+                        && (spec.data_flow.is_some() || check_commands(map, &encoded).is_err())
             });
         }
     }

@@ -11,6 +11,7 @@ use cairn_host::units::human_bytes;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::{SHARDS_MAX, ShardMap};
 
+use super::advice::unplaced_bytes;
 use super::plan::{self, ClusterView};
 
 /// An even division may fill a node this far. Its sizes are estimates, and clients keep writing.
@@ -52,7 +53,10 @@ pub(super) fn split_evenly(
 }
 
 fn split(map: &mut ShardMap, seen: &ClusterView, more: usize) -> Result<(), String> {
-    if let Some(even) = split_evenly(map, seen, more)? {
+    // A large slot could block an even split, and a drain was accepted for the parts of a split in place.
+    let even = split_evenly(map, seen, more)?;
+    let is_cramped = !map.draining.is_empty() && unplaced_bytes(map, seen) > 0;
+    if let Some(even) = even.filter(|_| !is_cramped) {
         *map = even;
         return Ok(());
     }

@@ -42,8 +42,8 @@ pub(crate) fn gather(
         RequestKind::Info => {
             let mut facts = facts(cx, &index, &tree)?;
             // Subtract expired documents only in snapshots. Elsewhere the leader deletes them
-            // promptly.
-            if cx.view.role(cx.db)? == Some(Role::Snapshot) {
+            // promptly. Those in transit are on two shards.
+            if cx.view.role(cx.db)? == Some(Role::Snapshot) || cx.units.hides_keys() {
                 let gone = evaluation.invisible(cx, None)?.len();
                 facts.state.documents = facts.state.documents.saturating_sub(gone);
             }
