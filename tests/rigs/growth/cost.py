@@ -12,7 +12,7 @@ import kit
 
 from timeline import add_nodes, fill, follow
 
-REQUESTS = 600_000
+REQUESTS = 400_000
 ROUNDS = 5
 KEYS = 100_000
 LOAD = f"redis-benchmark -q -t set -d 100 -P 16 -c 50 -n {REQUESTS}"
@@ -43,7 +43,9 @@ def main() -> None:
         def start(nodes: int) -> kit.Cluster:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
             options = {"memory": "96mb", "replicas": 3}
-            return stack.enter_context(kit.Cluster(directory, nodes, options, node=with_direct_port))
+            return stack.enter_context(
+                kit.Cluster(directory, nodes, options, node=with_direct_port)
+            )
 
         three, six, grown = start(3), start(6), start(3)
         plain = ("-r", KEYS, "-p", three.leader().port)

@@ -34,10 +34,12 @@ impl Progress {
         self.samples.push_back((now, remaining_bytes));
     }
 
-    /// Extrapolates the recent rate. Returns `None` if nothing was copied lately.
+    /// Extrapolates the rate of the later half of the samples, because a migration speeds up as its
+    /// source empties, or else of all. Returns `None` if nothing was copied lately.
     pub fn seconds_left(&self, now: Instant, remaining_bytes: u64) -> Option<u64> {
-        let (since, before) = *self.samples.front()?;
-        let copied = before.checked_sub(remaining_bytes).filter(|copied| *copied > 0)?;
+        let starts = [self.samples.len().saturating_sub(1) / 2, 0].map(|at| self.samples.get(at));
+        let (since, before) = *starts.into_iter().flatten().find(|it| it.1 > remaining_bytes)?;
+        let copied = before - remaining_bytes;
         let seconds = (now - since).as_secs_f64() * remaining_bytes as f64 / copied as f64;
         (remaining_bytes > 0).then_some(seconds.ceil() as u64)
     }
@@ -77,8 +79,8 @@ mod tests {
             (0, 0, None),
             (10, 100, None),
             (11, 100, None),
-            (12, 80, Some(8)),
-            (20, 50, Some(10)),
+            (12, 80, Some(4)),
+            (20, 50, Some(9)),
             (21, 500, None),
             (22, 400, Some(4)),
             (23, 0, None),
