@@ -76,6 +76,8 @@ pub struct ShardStatus {
     pub snapshots: u64,
     /// Its clients are blocked for an atomic operation on all shards.
     pub is_held: bool,
+    /// The ID of the last cluster-wide operation that it has taken part in.
+    pub operation: u64,
     /// The shards whose decisions its prepared transactions have long waited for.
     pub awaited_shards: Vec<u32>,
 }
@@ -166,6 +168,7 @@ impl NodeStatus {
                 "revision": led.revision,
                 "snapshots": led.snapshots,
                 "is_held": led.is_held,
+                "operation": led.operation,
                 "awaited_shards": led.awaited_shards,
             })
         });
@@ -226,6 +229,7 @@ impl NodeStatus {
                 revision: number(of, "revision"),
                 snapshots: number(of, "snapshots"),
                 is_held: of["is_held"] == true,
+                operation: number(of, "operation"),
                 awaited_shards: serde_json::from_value(of["awaited_shards"].clone())
                     .unwrap_or_default(),
             };
@@ -350,6 +354,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
         revision: map.map_or(0, |map| map.revision),
         snapshots: snapshots.len() as u64,
         is_held: engine.is_held(),
+        operation: engine.fence().map_or(0, |fence| fence.id()),
         awaited_shards: replica.transactions.blockers().iter().map(|shard| shard.0).collect(),
     }
 }
@@ -559,6 +564,7 @@ mod tests {
             revision: 4,
             snapshots: 2,
             is_held: true,
+            operation: 4,
             awaited_shards: vec![3],
         };
         let status = NodeStatus {

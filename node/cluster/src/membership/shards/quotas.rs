@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use super::ShardManager;
+use super::node_status::ShardStatus;
 use crate::routing::multi_shard::Fanout;
 use crate::routing::{RoutingTable, ShardRoute};
 
@@ -61,6 +62,16 @@ fn charged_bytes(policy: Policy, others_bytes: u64, own_slots: usize) -> u64 {
 /// Whether some of a database's keys are changing their shard.
 fn is_migrating(map: &ShardMap, db: Db) -> bool {
     map.owned().iter().any(|owned| owned.shard != owned.before && owned.run.first.db() == db.0)
+}
+
+/// Whether a report follows the last flush and migration. Its node's map may lag, and so may `map`,
+/// until a lost coordinator is replaced.
+fn is_current(map: &ShardMap, led: &ShardStatus, assigned_slots: usize) -> bool {
+    let last = map.operation.as_ref().map_or(map.committed.revision, |it| it.id);
+    led.revision >= map.revision && map.operation.is_none()
+        || led.operation >= last
+            && !led.is_held
+            && (led.slots, led.leaving) == (assigned_slots as u64, 0)
 }
 
 impl ShardManager {
@@ -123,9 +134,10 @@ impl ShardManager {
             };
             let view = engine.store().view();
             // The others' sizes must not predate a flush that this shard has applied.
-            let is_current = table.map.operation.is_none()
+            let passed = engine.fence().map_or(0, |fence| fence.id());
+            let is_current = table.map.operation.as_ref().is_none_or(|it| it.id <= passed)
                 && !engine.is_held()
-                && engine.fence().is_none_or(|fence| fence.id() <= table.map.revision);
+                && passed <= table.map.revision;
             for db in table.map.sharded().all().map(Db).filter(|db| view.may_have_block(*db)) {
                 let policy = Policy::own(&view, db).unwrap_or_default();
                 has_quotas |= policy.limit_bytes > 0;
@@ -147,8 +159,7 @@ impl ShardManager {
         // Keys in transit are on two shards, so meanwhile each counts only its own.
         for shard in slots.keys().filter(|shard| **shard != own && is_shared) {
             match self.statuses.last_quorum_status(*shard) {
-                // An older report may predate a flush or a migration.
-                Some((_, led)) if led.revision >= table.map.revision => {
+                Some((_, led)) if is_current(&table.map, &led, slots[shard]) => {
                     others_bytes += led.bytes_of(share.db.0);
                 }
                 // The silent shard may still hold what was logged.
