@@ -13,19 +13,22 @@ import kit
 from timeline import add_nodes, fill, follow
 
 REQUESTS = 400_000
+# A plain client of several shards is slow.
+PLAIN_REQUESTS = 60_000
 ROUNDS = 5
 KEYS = 100_000
-LOAD = f"redis-benchmark -q -t set -d 100 -P 16 -c 50 -n {REQUESTS}"
+LOAD = "redis-benchmark -q -t set -d 100 -P 16 -c 50"
 
 
 def with_direct_port(directory: Path, options: kit.Options, **arguments: Any) -> kit.Node:
     return kit.Node(directory, {**options, "direct-port": kit.free_ports()[0]}, **arguments)
 
 
-def rate(nodes: list[kit.Node], *words: object) -> float:
+def rate(nodes: list[kit.Node], requests: int, *words: object) -> float:
     before = sum(kit.cpu_seconds(node.pid) for node in nodes)
-    subprocess.run([*LOAD.split(), *map(str, words)], check=True, capture_output=True, timeout=300)
-    return REQUESTS / (sum(kit.cpu_seconds(node.pid) for node in nodes) - before)
+    command = [*LOAD.split(), *map(str, ("-n", requests, *words))]
+    subprocess.run(command, check=True, capture_output=True, timeout=300)
+    return requests / (sum(kit.cpu_seconds(node.pid) for node in nodes) - before)
 
 
 def fix_shards(cluster: kit.Cluster) -> int:
@@ -48,7 +51,7 @@ def main() -> None:
             )
 
         three, six, grown = start(3), start(6), start(3)
-        plain = ("-r", KEYS, "-p", three.leader().port)
+        plain = (REQUESTS, "-r", KEYS, "-p", three.leader().port)
         loads = {"three nodes, one shard": partial(rate, three.nodes, *plain)}
         fill(six.leader(), "old", keys_max=75_000)
         fill(grown.leader(), "old")
@@ -56,8 +59,9 @@ def main() -> None:
         for name, cluster in {"six": six, "three full and three new": grown}.items():
             shards, first = fix_shards(cluster), cluster.nodes[0]
             # A cluster client draws this many keys for each shard.
-            direct = ("-r", KEYS // shards, "-p", first.options["direct-port"], "--cluster")
-            plain = ("-r", KEYS, "-p", first.port)
+            keys, port = KEYS // shards, first.options["direct-port"]
+            direct = (REQUESTS, "-r", keys, "-p", port, "--cluster")
+            plain = (PLAIN_REQUESTS, "-r", KEYS, "-p", first.port)
             for client, words in {"cluster": direct, "plain": plain}.items():
                 loads[f"{name}, {shards} shards, {client} client"] = partial(
                     rate, cluster.nodes, *words
