@@ -27,6 +27,11 @@ struct Section {
 const SECTIONS: &[Section] = &[
     Section { title: "Databases", guide: "databases.md", commands: &["in", "db"] },
     Section { title: "Erasure", guide: "databases.md#erasing-data", commands: &["erase"] },
+    Section {
+        title: "Deletion by prefix",
+        guide: "../guides/cache.md#delete-by-prefix",
+        commands: &["delprefix"],
+    },
     Section { title: "Tenants", guide: "tenants.md", commands: &["tenant"] },
     Section {
         title: "Snapshots and backups of all data",

@@ -77,6 +77,11 @@ impl Client {
         self.call(Cmd::new("UNLINK").args(keys)).await
     }
 
+    /// CAIRN.DELPREFIX: deletes the keys that start with `prefix`, and returns their number.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        self.call(Cmd::new("CAIRN.DELPREFIX").arg(prefix)).await
+    }
+
     /// EXISTS: returns how many of the keys exist, counting duplicates.
     pub async fn exists(
         &self,

@@ -924,6 +924,8 @@ command_ids! {
     EraseWipe = 792,
     /// `CAIRN.ERASE HELP`
     EraseHelp = 793,
+    /// `CAIRN.DELPREFIX`
+    DelPrefix = 794,
     /// `CAIRN.MAP`
     Map = 740,
     /// `CAIRN.CREATE`

@@ -27,6 +27,7 @@ mod cross_shard;
 mod cursors;
 mod database_names;
 mod databases;
+mod delete_prefix;
 mod diagnostics;
 mod differential;
 mod direct_port;

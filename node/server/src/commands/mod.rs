@@ -132,6 +132,8 @@ pub(super) enum FollowUp {
     Backup,
     /// Executes CAIRN.DB DEFAULT or DEFAULTS.
     Defaults,
+    /// Executes CAIRN.DELPREFIX.
+    DeletePrefix,
     /// Executes a subcommand of CAIRN.ERASE.
     Erase,
     /// Sends keys to another server.
@@ -297,6 +299,10 @@ fn run(
             return Ok(FollowUp::Backup);
         }
         Id::DbDefault | Id::DbDefaults => return Ok(FollowUp::Defaults),
+        Id::DelPrefix if argv[1].is_empty() => {
+            return Err(WireError::Static("ERR the prefix is empty: FLUSHDB deletes all keys"));
+        }
+        Id::DelPrefix => return Ok(FollowUp::DeletePrefix),
         Id::EraseHolders | Id::EraseWipe => return Ok(FollowUp::Erase),
         Id::BackupEnd => {
             cx.session.backup = None;

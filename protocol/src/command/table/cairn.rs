@@ -304,6 +304,15 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Cairn, SINCE)
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
+    Spec::server(Id::DelPrefix, "cairn.delprefix", 2, Timing::InOrder, Shards::Node)
+        .flags(Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
+        .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
+        .reply(Reply::Integer)
+        .about(Group::Cairn, SINCE)
+        .for_tenants(false)
+        .summary("Deletes the selected database's keys that start with a prefix, in small steps, and counts them.")
+        .complexity("O(N) where N is the number of keys in the database")
+        .args(&[Arg::value("prefix", ArgType::String)]),
     Spec::server(Id::Map, "cairn.map", 2, Timing::InOrder, Shards::One)
         .flags(Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .acl(Categories::STRING)

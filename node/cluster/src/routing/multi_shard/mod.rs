@@ -20,6 +20,9 @@ mod snapshots;
 use std::time::Duration;
 
 use cairn_engine::Touch;
+use cairn_host::backoff::Backoff;
+use cairn_host::clock;
+use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::once::DedupId;
 use cairn_protocol::resp::{Argv, Proto};
@@ -38,7 +41,7 @@ use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_replica::batch::{Batch, Submission};
 
 use super::router::UnknownOutcome;
-use super::target_shards::Target;
+use super::target_shards::{self, Target};
 use super::{ShardRoute, Shards};
 
 /// How long to retry a command that a migration blocks. Longer than any cutover.
@@ -123,6 +126,39 @@ impl<'a> Fanout<'a> {
             Target::AllAtomically => self.describe_snapshots(spec, argv).await,
             Target::Node | Target::Unit(_) => Err(UnknownOutcome),
         }
+    }
+
+    /// Executes a command wherever its keys are, sharded or not. Each shard executes its part alone.
+    ///
+    /// # Errors
+    /// As [`Fanout::execute`].
+    pub async fn route(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            let (is_sharded, table) = (self.shards.is_sharded(), self.shards.table());
+            let unit = match is_sharded.then(|| target_shards::of(&table.map, spec, self.db, argv))
+            {
+                None => None,
+                Some(Ok(Target::Unit(unit))) => Some(unit),
+                Some(Ok(target)) => return self.execute(spec, argv, target).await,
+                Some(Err(refusal)) => return Ok(MergedReply::Refused(refusal)),
+            };
+            let first = ShardRoute::Local(self.shards.first().clone());
+            let route = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
+            match self.ask_all(spec, &[CommandPart::of(route, &words)]).await?.pop() {
+                Some(answer) if !answer.is_wrong_shard => {
+                    return Ok(MergedReply::One(answer.reply));
+                }
+                _ => unit.into_iter().for_each(|unit| table.record_misroute(unit, route.shard())),
+            }
+            backoff.wait().await;
+        }
+        Ok(MergedReply::Refused(WireError::TryAgain))
     }
 
     /// Executes the batch built by `fill` on one shard.

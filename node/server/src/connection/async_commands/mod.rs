@@ -3,6 +3,7 @@
 
 mod artifacts;
 mod backup;
+mod delete_prefix;
 mod key_ops;
 mod migrate;
 mod mmap_value;
@@ -42,6 +43,7 @@ use crate::commands::{self, FollowUp};
 use crate::messages::{monitor, notifications, remote_event_feeds};
 use artifacts::ArtifactCommands;
 use backup::BackupCommand;
+use delete_prefix::delete_prefix;
 use migrate::MigrateCommand;
 use mmap_value::MapCommand;
 use populate::PopulateCommand;
@@ -106,6 +108,7 @@ impl Connection {
         if let FollowUp::Wait(_)
         | FollowUp::Populate(_)
         | FollowUp::Backup
+        | FollowUp::DeletePrefix
         | FollowUp::Erase
         | FollowUp::Sync
         | FollowUp::Migrate(_)
@@ -166,6 +169,12 @@ impl Connection {
             FollowUp::Backup => {
                 let mut command = BackupCommand::new(shared, &mut caller.session);
                 Box::pin(command.run(spec.id, argv, &mut scratch.out)).await;
+                Ok(())
+            }
+            FollowUp::DeletePrefix => {
+                let deleted = Box::pin(delete_prefix(caller, &argv[1]));
+                let reply = socket.wait_sending_messages(deleted).await??;
+                scratch.out.extend_from_slice(&reply);
                 Ok(())
             }
             FollowUp::Erase => {
