@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout};
+use cairn_tests::fault_injection::sharding_checks::key_of_each;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Reply;
@@ -278,6 +279,28 @@ fn a_drain_splits_shards_that_are_too_large_for_the_other_nodes() {
     tool(address, &format!("drain {}", leaving.trim_matches('"')));
     assert_eq!(data_shards(address).len(), 6);
     assert_eq!(ask(address, "DBSIZE"), keys.to_string());
+}
+
+// Promise: operations/scaling.md#shrink-a-cluster
+#[test]
+#[ignore = "slow"]
+fn a_drain_is_refused_if_no_split_would_divide_a_large_slot() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = founded(&scratch, 3, 3, &[("replicas", "1")]);
+    let address = cluster.node(0).address();
+    fill(address, 0, "key", 400);
+    await_sharded(address, 3, TIMEOUT);
+    call_ok(address, &["FLUSHALL"]);
+    for tag in key_of_each(&layout(address)) {
+        assert_eq!(fill(address, 0, &format!("{{{tag}}}"), 280), 280);
+    }
+    let is_reported = || data_shards(address).iter().all(|shard| shard["keys"] == 280);
+    assert!(eventually(TIMEOUT, is_reported));
+    let leaving = layout(address)["nodes"][2]["node"].to_string();
+    let drain = format!("CAIRN.CLUSTER DRAIN {}", leaving.trim_matches('"'));
+    // The coordinator's reports can be older than this node's.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_has(&ask(address, &drain), "would not fit on any node");
 }
 
 // Promise: operations/scaling.md#grow-a-cluster

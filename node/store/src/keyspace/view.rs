@@ -268,12 +268,24 @@ impl<'a> View<'a> {
 
     /// Accounted size of a slot's keys, or 0 if the slot is unreadable.
     pub fn slot_bytes(&self, db: Db, slot: SlotId) -> u64 {
-        let bytes = |entry: Cell| -> Result<u64> {
-            let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
-            Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_OVERHEAD_BYTES))
-        };
         let entry = self.slot_entry(db, slot).ok().flatten();
-        entry.and_then(|entry| bytes(entry).ok()).unwrap_or(0)
+        entry.and_then(|entry| self.entry_bytes(entry).ok()).unwrap_or(0)
+    }
+
+    /// Accounted size of the largest slot of one of the databases 0 to 15.
+    pub fn largest_slot_bytes(&self, db: Db) -> u64 {
+        let firsts = (0..).step_by(slots::FANOUT).map_while(SlotId::new);
+        let tables = firsts.filter_map(|slot| self.slot_entry(db, slot).ok().flatten());
+        let entries = tables.flat_map(|first| {
+            (0..slots::FANOUT).map(move |at| word_of(first, at * slots::ENTRY_WORDS))
+        });
+        entries.filter_map(|entry| self.entry_bytes(entry).ok()).max().unwrap_or(0)
+    }
+
+    #[inline]
+    fn entry_bytes(&self, entry: Cell) -> Result<u64> {
+        let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
+        Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_OVERHEAD_BYTES))
     }
 
     #[inline]

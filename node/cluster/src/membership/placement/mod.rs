@@ -25,7 +25,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 pub use forecast::{Balance, Forecast, final_balance, forecast};
 use leaders::Leaders;
-use planning_state::Ledger;
+use planning_state::{Ledger, PlannedMove};
 use throttle::Throttle;
 
 /// A node's availability.
@@ -82,7 +82,7 @@ pub struct ClusterState {
     /// Shards below this size count as equally large, because their differences are not worth a
     /// move.
     pub small_shard_bytes: u64,
-    /// Shard sizes are about to change, so replicas move only for repair.
+    /// Shard sizes are about to change, so replicas move only to replace lost ones.
     pub is_resharding: bool,
 }
 
@@ -126,7 +126,11 @@ pub fn step(situation: &ClusterState) -> Vec<Action> {
         true => Vec::new(),
         false => balance::plan(&mut ledger, &mut repairs),
     };
-    for planned in &repairs {
+    // A new shard is empty so far, and would move to a node that has no space for its keys.
+    let is_drain = |it: &PlannedMove| {
+        it.to.is_some() && it.from.is_some_and(|from| ledger.state(from) == NodeState::Draining)
+    };
+    for planned in repairs.iter().filter(|it| !(situation.is_resharding && is_drain(it))) {
         throttle.begin(&ledger, *planned, &mut actions);
     }
     repairs.into_iter().for_each(|planned| throttle.reserve(&ledger, planned));

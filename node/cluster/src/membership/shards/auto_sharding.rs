@@ -136,7 +136,7 @@ fn is_even(count: usize, replicas: u64, capacities: &[u64]) -> bool {
 struct Parent {
     nodes: Vec<NodeId>,
     bytes: u64,
-    /// The sizes of its whole databases, which a split hands to the parts in turn.
+    /// The sizes of its whole databases and its largest slot, which a split hands to the parts in turn.
     whole_bytes: Vec<u64>,
 }
 
@@ -162,7 +162,9 @@ fn existing_shards(map: &ShardMap, seen: &ClusterView) -> Vec<Parent> {
     let each = map.shards.iter().map(|(shard, placed)| Parent {
         nodes: placed.nodes.clone(),
         bytes: seen.bytes(*shard),
-        whole_bytes: whole_databases(map, seen, *shard).collect(),
+        whole_bytes: whole_databases(map, seen, *shard)
+            .chain(seen.led.get(shard).map(|led| led.largest_slot_bytes))
+            .collect(),
     });
     each.collect()
 }

@@ -47,6 +47,8 @@ pub struct ShardStatus {
     pub whole_databases: Vec<u64>,
     /// The size of the largest other database with its family, among a sample.
     pub largest_named_bytes: u64,
+    /// The size of the largest slot of a sharded database, which no split divides.
+    pub largest_slot_bytes: u64,
     /// The size after a rollback to the largest snapshot, if there is one.
     pub rollback_bytes: u64,
     /// The size that the shard can reach without eviction.
@@ -154,6 +156,7 @@ impl NodeStatus {
                 "database_bytes": led.database_bytes,
                 "whole_databases": led.whole_databases,
                 "largest_named_bytes": led.largest_named_bytes,
+                "largest_slot_bytes": led.largest_slot_bytes,
                 "rollback_bytes": led.rollback_bytes,
                 "limit_bytes": led.limit_bytes,
                 "keys": led.keys,
@@ -214,6 +217,7 @@ impl NodeStatus {
                 whole_databases: serde_json::from_value(of["whole_databases"].clone())
                     .unwrap_or_default(),
                 largest_named_bytes: number(of, "largest_named_bytes"),
+                largest_slot_bytes: number(of, "largest_slot_bytes"),
                 rollback_bytes: number(of, "rollback_bytes"),
                 limit_bytes: number(of, "limit_bytes"),
                 keys: keys.filter_map(pair).collect(),
@@ -320,6 +324,8 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     let served: Vec<UnitRange> = served.map(|(run, _)| run).collect();
     let slots = served.iter().copied().map(slots_in).sum();
     let (others, snapshots) = (view.totals(), store.snapshots().unwrap_or_default());
+    let sharded = map.into_iter().flat_map(|map| map.sharded().all());
+    let largest_slot = |db| view.if_resident(|| view.largest_slot_bytes(Db(db)));
     let content_of = |it: &Snapshot| Some(store.pin_snapshot(&it.name).ok()??.view().total_bytes());
     ShardStatus {
         voters: voters.collect(),
@@ -332,6 +338,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
             .filter(|db| is_shardable(store, Db(*db)).is_ok_and(|it| !it))
             .collect(),
         largest_named_bytes: engine.largest_family_bytes(),
+        largest_slot_bytes: sharded.filter_map(largest_slot).max().unwrap_or(0),
         rollback_bytes: snapshots
             .iter()
             .max_by_key(|it| it.live_bytes)
@@ -545,6 +552,7 @@ mod tests {
             database_bytes: vec![7, 8],
             whole_databases: vec![0, 3],
             largest_named_bytes: 12,
+            largest_slot_bytes: 11,
             rollback_bytes: 9,
             voters: vec![NodeId(1), NodeId(u64::MAX >> 1)],
             members: vec![NodeId(1)],
