@@ -1,12 +1,15 @@
 //! CAIRN.DELPREFIX deletes exactly its keys, wherever they are.
 
 use std::process::Command;
+use std::time::Duration;
 
 use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 const KEYS: i64 = 5000;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn populate(conn: &mut Conn, prefixes: &[&str]) {
     for prefix in prefixes {
@@ -51,6 +54,34 @@ fn a_user_deletes_only_what_it_could_unlink() {
     admin.say("ACL SETUSER ada ~adam:??");
     assert!(ada.say("CAIRN.DELPREFIX adam:").text().starts_with("NOPERM"));
     assert_eq!(admin.say("EXISTS adam:1 adam:100 adam:1000").int(), Some(3));
+}
+
+// Promise: guides/cache.md#delete-by-prefix
+#[test]
+fn it_outlasts_its_client_but_not_its_permissions() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = start(&scratch);
+    let (admin, mut ada) = (&mut node.connect(), node.connect());
+    admin.say("DEBUG POPULATE 50000 gone");
+    for command in ["HELLO 3", "CLIENT TRACKING ON BCAST"] {
+        assert!(!ada.say(command).is_error());
+    }
+    ada.queue(&["CAIRN.DELPREFIX", "gone:"]);
+    ada.flush().expect("sent");
+    assert!(eventually(TIMEOUT, || admin.say("DBSIZE").int() < Some(50_000)));
+    drop(ada);
+    assert!(eventually(TIMEOUT, || admin.say("DBSIZE").int() == Some(0)));
+
+    admin.say("DEBUG POPULATE 200000 gone");
+    admin.say("ACL SETUSER bob on >secret ~* +@all");
+    let mut bob = node.connect();
+    bob.say("AUTH bob secret");
+    bob.queue(&["CAIRN.DELPREFIX", "gone:"]);
+    bob.flush().expect("sent");
+    assert!(eventually(TIMEOUT, || admin.say("DBSIZE").int() < Some(200_000)));
+    admin.say("ACL SETUSER bob resetkeys");
+    let refusal = bob.receive().expect("a reply").text();
+    assert!(refusal.starts_with("NOPERM") && refusal.contains("keys were deleted"), "{refusal}");
 }
 
 // Promise: guides/cache.md#delete-by-prefix

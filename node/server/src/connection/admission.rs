@@ -96,17 +96,22 @@ impl<'a> Admission<'a> {
         WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
     }
 
+    /// Returns the user with the changes since the command began.
+    pub(super) fn current_user(self) -> Arc<User> {
+        let (name, settings) = (self.caller.session.user.name(), self.caller.thread.settings());
+        // A deleted user has no permissions; its connection is about to be closed.
+        let gone = || Arc::new(User::new(name));
+        let user = self.caller.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
+        user.with_numbers_from(&self.caller.session.user)
+    }
+
     /// Rechecks the pending blocking command against the user's current permissions.
     pub(super) fn recheck_blocked_permission(
         self,
         db: u64,
         args: &[Vec<u8>],
     ) -> Result<(), WireError> {
-        let (name, settings) = (self.caller.session.user.name(), self.caller.thread.settings());
-        // A deleted user has no permissions; its connection is about to be closed.
-        let gone = || Arc::new(User::new(name));
-        let user = self.caller.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
-        let user = user.with_numbers_from(&self.caller.session.user);
+        let user = self.current_user();
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         self.check_permission(&user, self.caller.last_command.spec(), db, Argv::from(&words[..]))?;
         self.caller.client.finish_acl_recheck();

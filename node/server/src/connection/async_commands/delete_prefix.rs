@@ -1,27 +1,45 @@
 //! CAIRN.DELPREFIX: scans a database page by page, and unlinks the keys that it finds.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use cairn_cluster::routing::multi_shard::Fanout;
 use cairn_engine::Touch;
+use cairn_host::clock;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::frame::{bulk, elements, replies};
 use cairn_protocol::resp::{Argv, Proto};
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
 
 use super::key_ops::KeyOpError;
 use crate::connection::Disconnected;
 use crate::connection::admission::Admission;
 use crate::connection::caller::Caller;
 use crate::connection::routes::for_client;
+use crate::connection::socket::Socket;
 
 /// Keys examined in one step, which other clients may wait for.
 const PAGE_KEYS: &[u8] = b"1000";
+/// How long the deletion keeps its thread, up to the end of a step.
+const TIME_SLICE: Duration = Duration::from_millis(2);
 /// The names in one UNLINK take at most this much, unless there is only one.
 const UNLINK_BYTES: usize = 256 << 10;
 
 /// Deletes the keys, and returns the reply.
-pub(super) async fn delete_prefix(caller: &Caller, prefix: &[u8]) -> Result<Vec<u8>, Disconnected> {
-    let mut deletion = Deletion { caller, count: 0 };
-    let (outcome, count) = (deletion.run(prefix).await, deletion.count);
+pub(super) async fn delete_prefix(
+    caller: &Caller,
+    socket: &Socket,
+    prefix: &[u8],
+) -> Result<Vec<u8>, Disconnected> {
+    let mut deleting = pin!(Deletion { caller, count: 0 }.run(prefix).fuse());
+    let done = socket.wait_sending_messages(deleting.as_mut()).await;
+    if done.is_err() && !deleting.is_terminated() && !caller.client.is_killed() {
+        // A push message has found the client gone.
+        drop(deleting.await);
+    }
+    let (outcome, count) = done?;
     match outcome {
         Ok(()) => Ok(caller.encode_reply(|w| w.int(count))),
         Err(KeyOpError::Reply(why)) => {
@@ -38,11 +56,16 @@ struct Deletion<'a> {
 }
 
 impl Deletion<'_> {
-    async fn run(&mut self, prefix: &[u8]) -> Result<(), KeyOpError> {
+    async fn run(mut self, prefix: &[u8]) -> (Result<(), KeyOpError>, i64) {
+        (self.scan(prefix).await, self.count)
+    }
+
+    async fn scan(&mut self, prefix: &[u8]) -> Result<(), KeyOpError> {
         // A user who lacks most of the keys is refused before any is deleted.
         self.check_permission(&[b"UNLINK", &[prefix, b"\0\xff"].concat()])?;
         let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
-        let (pattern, mut cursor) = (Vec::from_iter(escaped.chain([b'*'])), b"0".to_vec());
+        let (pattern, mut cursor) = (Vec::from_iter(escaped.chain(*b"*")), b"0".to_vec());
+        let mut rested_at = clock::now();
         loop {
             let scan = [b"SCAN", &cursor[..], b"MATCH", &pattern, b"COUNT", PAGE_KEYS];
             let page = self.call(CommandId::Scan, &scan).await?;
@@ -55,8 +78,11 @@ impl Deletion<'_> {
                 return Ok(());
             }
             cursor = next.to_vec();
-            // Local shards answer at once, so the thread's other connections need a turn.
-            tokio::task::yield_now().await;
+            // Local shards answer at once, and a mere yield does not poll the other connections.
+            if rested_at.elapsed() >= TIME_SLICE {
+                tokio::time::sleep(Duration::from_micros(1)).await;
+                rested_at = clock::now();
+            }
         }
     }
 
@@ -72,9 +98,14 @@ impl Deletion<'_> {
     }
 
     fn check_permission(&self, unlink: &[&[u8]]) -> Result<(), String> {
-        let (session, spec) = (&self.caller.session, CommandId::Unlink.spec());
-        Admission::new(self.caller)
-            .check_permission(&session.user, spec, session.db, Argv::from(unlink))
+        let (admission, spec) = (Admission::new(self.caller), CommandId::Unlink.spec());
+        admission
+            .check_permission(
+                &admission.current_user(),
+                spec,
+                self.caller.session.db,
+                Argv::from(unlink),
+            )
             .map_err(|error| error.text().into_owned())
     }
 

@@ -172,8 +172,7 @@ impl Connection {
                 Ok(())
             }
             FollowUp::DeletePrefix => {
-                let deleted = Box::pin(delete_prefix(caller, &argv[1]));
-                let reply = socket.wait_sending_messages(deleted).await??;
+                let reply = Box::pin(delete_prefix(caller, socket, &argv[1])).await?;
                 scratch.out.extend_from_slice(&reply);
                 Ok(())
             }
