@@ -19,7 +19,9 @@ use super::command_stats::{CommandStats, note_call, note_failure};
 use super::routes::for_client;
 use super::scratch_buffers::Scratch;
 use super::search::search;
-use super::shared_definitions::{change_definitions, change_functions, changes_functions};
+use super::shared_definitions::{
+    NO_FUNCTION_CHANGED, change_definitions, change_functions, changes_functions,
+};
 use super::socket::Socket;
 
 /// Executes a multi-shard command.
@@ -76,8 +78,6 @@ pub(super) async fn fan_out(
 
 const NO_MAP: &str = "CLUSTERDOWN this node has not reached the leader of shard 0 since it started, \
                       so it cannot tell which shards still exist";
-const NO_FUNCTION_CHANGED: &str =
-    "CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed";
 
 /// Refreshes the shard map. Returns false if the request was rejected instead.
 pub(super) async fn refresh_map(

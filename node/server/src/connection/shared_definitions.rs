@@ -25,6 +25,8 @@ use super::cluster_wide::{operate, retry_while};
 
 /// The shard map holds the change in hexadecimal, and must fit in a log record.
 const CHANGE_BYTES_MAX: usize = 3 << 19;
+pub(super) const NO_FUNCTION_CHANGED: &str =
+    "CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed";
 
 fn is_supported(caller: &Caller) -> bool {
     Rule::AtomicDefinitions.is_in(caller.thread.shared.first_replica().engine_version())
@@ -93,12 +95,11 @@ pub(super) async fn change_functions(
     argv: Argv<'_>,
 ) -> Result<MergedReply, WireError> {
     let (first, proto) = (caller.thread.shared.shards.first(), caller.session.proto);
-    let is_stale = |why: &WireError| why.text() == FUNCTIONS_CHANGED;
-    retry_while(is_stale, || async {
+    let is_temporary =
+        |why: &WireError| [FUNCTIONS_CHANGED, NO_FUNCTION_CHANGED].contains(&&*why.text());
+    retry_while(is_temporary, || async {
         if !first.catch_up().await {
-            return Err(WireError::Static(
-                "CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed",
-            ));
+            return Err(WireError::Static(NO_FUNCTION_CHANGED));
         }
         let stored = FunctionRecords::of(first.replica().read_data().store().view());
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
