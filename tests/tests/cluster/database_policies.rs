@@ -84,7 +84,14 @@ fn a_quota_holds_while_other_keys_migrate_or_a_shard_is_down() {
     let lost = (0..3).find(|at| host_of(&cluster, &shards[*at]) == 2).expect("one on each");
     cluster.kill9(2);
     let live = tags.iter().enumerate().filter(|(at, _)| *at != lost);
-    let keys: usize = live.map(|(_, tag)| fill(address, 0, &format!("{{{tag}}}"), 1000)).sum();
+    let mut accepts_paced = |key: String| {
+        // The promise allows the writes of 20 ms, which would otherwise be half of the quota.
+        std::thread::sleep(Duration::from_millis(2));
+        accepts(&key)
+    };
+    let keys: usize = live
+        .map(|(_, tag)| (0..1000).take_while(|it| accepts_paced(format!("{{{tag}}}{it}"))).count())
+        .sum();
     assert!((QUOTA_KEYS * 9 / 10..QUOTA_KEYS * 3 / 2).contains(&keys), "{keys}");
 }
 
