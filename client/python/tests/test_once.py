@@ -143,7 +143,7 @@ def test_the_lists_agree_with_the_servers_table(far_url: str) -> None:
     assert prefixed - writes - reads == {"eval", "evalsha", "fcall", "cairn.in"}
     left = {name.partition("|")[0] for name in writes - blocking - prefixed}
     artifacts = {"cairn.create", "cairn.write", "cairn.seal", "cairn.adopt"}
-    assert left == {"function", "migrate", *artifacts}
+    assert left == {"function", "migrate", "cairn.delprefix", *artifacts}
 
 
 @pytest.mark.parametrize("way", WAYS)
