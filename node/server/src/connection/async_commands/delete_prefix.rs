@@ -3,11 +3,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use cairn_cluster::routing::multi_shard::Fanout;
+use cairn_cluster::routing::multi_shard::{Fanout, integer_in};
 use cairn_engine::Touch;
 use cairn_host::clock;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::frame::{bulk, elements, replies};
 use cairn_protocol::resp::{Argv, Proto};
 use futures_util::FutureExt;
@@ -93,7 +92,7 @@ impl Deletion<'_> {
             pause.wait(true).await;
         }
         let reply = self.call(CommandId::Unlink, &words).await?;
-        self.count += parse_i64(reply[1..].trim_ascii_end()).ok_or(KeyOpError::Closed)?;
+        self.count += integer_in(&reply).map_err(|_| KeyOpError::Closed)?;
         Ok(())
     }
 
