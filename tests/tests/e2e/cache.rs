@@ -402,7 +402,8 @@ fn a_full_cache_on_disk_takes_spare_space_only_while_ram_is_plentiful() {
     assert!(eventually(TIMEOUT, || write() > least_bytes + slack_bytes));
     (0..5).for_each(|_| assert!(write() <= least_bytes + limit_bytes / 8 * 3 + slack_bytes));
     let keys = call_ok(node.address(), &["DBSIZE"]).int();
-    let node = node.kill9().start();
+    // Shrinking takes a few epochs for each pass, and 32 before a fruitless one is repeated.
+    let node = node.kill9().without("epoch-ms").start();
     assert_eq!(call_ok(node.address(), &["DBSIZE"]).int(), keys);
     call_ok(node.address(), &["CONFIG", "SET", "page-cache", "56mb"]);
     assert!(eventually(TIMEOUT, || {
