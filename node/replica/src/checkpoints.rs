@@ -157,7 +157,9 @@ impl Checkpoints {
         let start = clock::now();
         let durable = self.replica.log().wait_durable(self.replica.shard(), sealed.applied().1);
         durable.map_err(|error| StoreError::Stopped(error.to_string()))?;
-        let published = self.checkpointer.checkpoint(sealed)?;
+        let published = self
+            .checkpointer
+            .checkpoint_gradually(sealed, &|| self.replica.pool.pace.is_paused())?;
         let (term, index) = published.purge_upto;
         let applied = published.applied.1;
         if !self.replica.pool.release(published) {

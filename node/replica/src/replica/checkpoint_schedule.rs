@@ -99,7 +99,7 @@ impl EpochPace {
     }
 
     /// Whether writers wait for a checkpoint.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::SeqCst)
     }
 

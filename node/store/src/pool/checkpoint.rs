@@ -12,9 +12,11 @@
 
 use super::{EPOCHS_AHEAD, Superblock};
 use crate::alloc::slab_record::{self, Bits, CheckpointedEpochs, SlabRecord};
-use crate::alloc::{event, slab_of};
+use crate::alloc::{event, slab_at, slab_of};
 use crate::error::{Result, StoreError};
-use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, OFFSET_MASK, SLABS_PER_EXTENT, file_bytes, sb};
+use crate::layout::pool::{
+    BIRTH_MASK, CLASS_BYTES, OFFSET_MASK, PAGE, SLAB, SLABS_PER_EXTENT, file_bytes, sb,
+};
 use crate::persist::Mem;
 use crate::resume::resume_path;
 use cairn_protocol::ids::{LogIndex, Term};
@@ -22,6 +24,10 @@ use std::sync::Arc;
 
 /// Bytes to prefetch per block. Most nodes on a key's path are shorter.
 const PREFETCH_BYTES: usize = 192;
+/// The pages that a pool on disk syncs at a time. The log's syncs wait behind them in the device's
+/// queue: about 2 ms on a disk that writes 250 MB/s.
+const SYNCED_PAGES: u32 = 128;
+const _: () = assert!(SLAB / PAGE <= u16::BITS as u64);
 
 /// An immutable epoch awaiting its checkpoint.
 pub struct SealedEpoch {
@@ -66,6 +72,8 @@ struct SlabImage {
     touched: bool,
     /// The current checkpoint includes a block here that lacks its CRC.
     has_unsealed: bool,
+    /// A bit for each page that the current checkpoint's blocks have been written to.
+    written_pages: u16,
 }
 
 impl AsRef<SlabRecord> for SlabImage {
@@ -197,6 +205,19 @@ impl Checkpointer {
     /// [`crate::StoreError::Io`] or [`crate::StoreError::Stopped`], both fatal. The stored pool
     /// remains at the last successful checkpoint.
     pub fn checkpoint(&mut self, sealed: SealedEpoch) -> Result<DurableEpoch> {
+        self.checkpoint_gradually(sealed, &|| true)
+    }
+
+    /// Like [`Self::checkpoint`], but syncs a pool on disk in parts until it `is_awaited`, so that other
+    /// writes get their turn.
+    ///
+    /// # Errors
+    /// As [`Self::checkpoint`].
+    pub fn checkpoint_gradually(
+        &mut self,
+        sealed: SealedEpoch,
+        is_awaited: &dyn Fn() -> bool,
+    ) -> Result<DurableEpoch> {
         assert!(self.is_same_pool(&sealed), "an epoch of another pool");
         assert!(self.is_begun, "the pool was changed too early");
         assert!(sealed.epoch > self.last.epoch, "epochs are checkpointed in order");
@@ -209,11 +230,16 @@ impl Checkpointer {
         self.seal_blocks(&sealed)?;
         let mut touched = std::mem::take(&mut self.touched);
         touched.sort_unstable();
+        let (mut part_ends, mut pages) = (Vec::new(), 0);
         for slab in touched.drain(..) {
-            self.write_record(slab, sealed.epoch)?;
+            pages += self.write_record(slab, sealed.epoch)?;
+            if pages >= SYNCED_PAGES && self.mem.media().page_cache().is_some() {
+                part_ends.push(slab_at(slab) + SLAB);
+                pages = 0;
+            }
         }
         self.touched = touched;
-        self.mem.fence()?;
+        self.sync(&part_ends, is_awaited)?;
         let purge_upto = self.last.applied;
         let applied = sealed.applied;
         let ahead = self.last.ceiling.saturating_sub(sealed.epoch);
@@ -235,6 +261,16 @@ impl Checkpointer {
         };
         self.write_superblock()?;
         Ok(DurableEpoch { state: self.last.clone(), dead, purge_upto, applied })
+    }
+
+    /// Syncs each part of the file once. A final sync of all would also write the next epoch's pages.
+    fn sync(&self, part_ends: &[u64], is_awaited: &dyn Fn() -> bool) -> Result<()> {
+        let (len_bytes, mut from) = (self.mem.media().len(), 0);
+        for &end in part_ends.iter().take_while(|end| **end < len_bytes && !is_awaited()) {
+            self.mem.fence_within(from, end - from)?;
+            from = end;
+        }
+        if from == 0 { self.mem.fence() } else { self.mem.fence_within(from, len_bytes - from) }
     }
 
     /// Rejects an epoch above the ceiling (the highest reserved epoch number) of either superblock,
@@ -285,8 +321,10 @@ impl Checkpointer {
                 let offset = what & OFFSET_MASK;
                 let (slab, within) =
                     slab_of(offset).ok_or_else(|| slab_record::misplaced(offset))?;
-                let (SlabImage { record, touched: is_touched, has_unsealed }, touched) =
-                    self.image(slab)?;
+                let (
+                    SlabImage { record, touched: is_touched, has_unsealed, written_pages },
+                    touched,
+                ) = self.image(slab)?;
                 if !std::mem::replace(is_touched, true) {
                     touched.push(slab);
                 }
@@ -301,7 +339,12 @@ impl Checkpointer {
                 let (class, word) = (record.class, &mut record.bits[index / 64]);
                 *has_unsealed |= what & event::TAG == event::ALLOC;
                 match what & event::TAG {
-                    event::ALLOC | event::ALLOC_SEALED => *word |= 1 << (index % 64),
+                    event::ALLOC | event::ALLOC_SEALED => {
+                        *word |= 1 << (index % 64);
+                        let end = within + u64::from(CLASS_BYTES[class as usize]);
+                        *written_pages |=
+                            ((1u32 << end.div_ceil(PAGE)) - (1 << (within / PAGE))) as u16;
+                    }
                     event::DEAD => {
                         *word &= !(1 << (index % 64));
                         died.push(offset);
@@ -380,17 +423,20 @@ impl Checkpointer {
             let found = slab_record::read(&self.mem, slab, &self.committed)?;
             let nothing = || SlabRecord { class: 0, bits: Bits::default(), copy: 1 };
             let record = found.unwrap_or_else(nothing);
-            *place = Some(SlabImage { record, touched: false, has_unsealed: false });
+            *place =
+                Some(SlabImage { record, touched: false, has_unsealed: false, written_pages: 0 });
         }
         let image = place.as_mut().expect("filled above");
         Ok((image, &mut self.touched))
     }
 
-    fn write_record(&mut self, slab: u64, epoch: u64) -> Result<()> {
+    /// Returns the number of the slab's pages that the checkpoint's blocks have been written to.
+    fn write_record(&mut self, slab: u64, epoch: u64) -> Result<u32> {
         let mem = self.mem.clone();
-        let (SlabImage { record, touched, has_unsealed }, _) = self.image(slab)?;
+        let (SlabImage { record, touched, has_unsealed, written_pages }, _) = self.image(slab)?;
         (*touched, *has_unsealed) = (false, false);
         record.copy = 1 - record.copy;
-        slab_record::write(&mem, slab, record.copy, epoch, record.class, &record.bits)
+        slab_record::write(&mem, slab, record.copy, epoch, record.class, &record.bits)?;
+        Ok(std::mem::take(written_pages).count_ones())
     }
 }
