@@ -25,6 +25,8 @@ const SLABS_PER_EXTENT: u64 = 32;
 const EXTENT_BYTES: u64 = 2 << 20;
 /// Slowdown factor of passes after the first.
 const SLOWDOWN: u32 = 20;
+/// The most new extents that get huge pages before the next one is scrubbed.
+const NEW_EXTENTS_PER_STEP: u64 = 128;
 /// Poll interval while idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -153,6 +155,7 @@ fn run_all(first: Arc<Replica>, rate: u64, mailbox: &Arc<Mailbox>, stats: &Arc<S
         pool: [0; 16],
         slower: 1,
         is_pass_complete: false,
+        huge_extents: 0,
     };
     let mut workers = vec![worker(first)];
     loop {
@@ -196,6 +199,8 @@ struct Worker {
     slower: u32,
     /// The last pass reached the end of the pool.
     is_pass_complete: bool,
+    /// Huge pages have been requested at least once for so many extents.
+    huge_extents: u64,
 }
 
 impl Worker {
@@ -204,7 +209,7 @@ impl Worker {
         let uuid = self.replica.read().store().uuid();
         if self.pool != uuid {
             // This pool has not been scrubbed yet.
-            (self.slower, self.pool) = (1, uuid);
+            (self.slower, self.pool, self.huge_extents) = (1, uuid, 0);
             self.update_stats(|pool| *pool = PoolScrub::default());
         }
         self.is_pass_complete = self.rate == 0 || self.replica.read().store().extents() == 0;
@@ -232,13 +237,12 @@ impl Worker {
         self.update_stats(|pool| pool.extents = extents);
         let mut damaged = 0;
         for extent in 0..extents {
+            // During the first pass, clients are still waiting for cold pages.
+            if slower > 1 && self.request_huge_pages(&mem, extent, pause / slower) {
+                return false;
+            }
             let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
-            if slower > 1 && self.engine(&mem).is_some_and(|it| !it.store().has_holes(extent)) {
-                // Request huge pages only after the first pass, during which clients are still
-                // waiting for cold pages.
-                Store::request_huge_pages(&mem, extent);
-            }
             let Some(found) = self.scrub_extent(&mem, extent) else { return true };
             if let Some(cache) = mem.media().page_cache() {
                 borrowed.iter().for_each(|pages| cache.evict(pages));
@@ -272,6 +276,24 @@ impl Worker {
         });
         self.is_pass_complete = true;
         true
+    }
+
+    /// Requests huge pages for `extent`, and for new extents, which this slow pass would reach only
+    /// minutes later. Returns true if the thread must stop.
+    fn request_huge_pages(&mut self, mem: &Arc<Mem>, extent: u64, pause: Duration) -> bool {
+        let in_memory = self.engine(mem).filter(|engine| engine.store().is_in_memory());
+        let extents = in_memory.map_or(0, |engine| engine.store().extents());
+        let new = self.huge_extents..extents.min(self.huge_extents + NEW_EXTENTS_PER_STEP);
+        self.huge_extents = self.huge_extents.max(new.end);
+        for next in new.chain([extent]) {
+            if self.engine(mem).is_some_and(|engine| !engine.store().has_holes(next)) {
+                Store::request_huge_pages(mem, next);
+                if next != extent && self.sleep_or_stop(pause) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// For a pool larger than memory, loads the non-resident pages of an extent and its slab
