@@ -36,6 +36,8 @@ use super::serve_blocking::LONG_POLL_TIMEOUT;
 const REQUEUE_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum timeout of a request for deliveries.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often such a request checks for a new leader. Each check wakes an idle node.
+const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client of a blocking command.
 pub struct BlockingCaller<'a> {
@@ -301,11 +303,15 @@ impl RemoteShard {
 
     /// Returns the presumed leader.
     fn likely_leader(&self) -> NodeId {
-        let router = self.local();
-        match router.as_ref().map(|router| router.replica().raft.role()) {
-            Some(Role::Leader) => self.any_replica.transport().map_or(NodeId(0), |own| own.node()),
-            Some(Role::Follower(Some(leader))) => leader,
-            _ => self.leader(),
+        self.known_leader().unwrap_or_else(|| self.leader())
+    }
+
+    /// Returns the leader that the local replica follows, or is.
+    fn known_leader(&self) -> Option<NodeId> {
+        match self.local()?.replica().raft.role() {
+            Role::Leader => Some(self.any_replica.transport().map_or(NodeId(0), |own| own.node())),
+            Role::Follower(leader) => leader,
+            _ => None,
         }
     }
 
@@ -322,10 +328,18 @@ impl RemoteShard {
             return answered.map_err(|refused| CallError::Refused { to: node, refused });
         }
         let forwarder = self.forwarder();
+        // A dead leader's successor has the deliveries long before the timeout.
+        let replaced = async {
+            while self.known_leader().is_none_or(|leader| leader == node) {
+                forwarder.sleep(SUCCESSOR_CHECK_INTERVAL).await;
+            }
+        };
+        let timed_out = || Err(CallError::Timeout { to: node, after: timeout });
         tokio::select! {
             biased;
             response = forwarder.send(node, Class::Messages, request) => response,
-            () = forwarder.sleep(timeout) => Err(CallError::Timeout { to: node, after: timeout }),
+            () = forwarder.sleep(timeout) => timed_out(),
+            () = replaced => timed_out(),
         }
     }
 
