@@ -126,13 +126,18 @@ impl Artifact {
     pub async fn copy_to(&self, mut sink: impl AsyncWrite + Unpin) -> Result<(), Error> {
         let mut offset = 0;
         while offset < self.len_bytes {
-            let piece = self.read_at(offset, CHUNK_BYTES).await?;
-            if piece.is_empty() {
-                return unexpected("the rest of an artifact", &Value::Bulk(piece));
-            }
+            let piece = self.next_piece(offset).await?;
             sink.write_all(&piece).await.map_err(io_error)?;
             offset += piece.len() as u64;
         }
         sink.flush().await.map_err(io_error)
+    }
+
+    /// Reads at least one byte.
+    pub(crate) async fn next_piece(&self, offset: u64) -> Result<Vec<u8>, Error> {
+        match self.read_at(offset, CHUNK_BYTES).await? {
+            piece if piece.is_empty() => unexpected("the rest of an artifact", &Value::Bulk(piece)),
+            piece => Ok(piece),
+        }
     }
 }

@@ -6,6 +6,8 @@
 #![cfg_attr(not(feature = "mmap"), forbid(unsafe_code))]
 #![cfg_attr(feature = "mmap", deny(unsafe_code))]
 
+#[cfg(all(feature = "mmap", target_os = "linux"))]
+mod artifact_cache;
 mod artifacts;
 mod async_iterators;
 mod cache;

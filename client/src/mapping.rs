@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use memmap2::{Mmap, MmapMut};
 use rustix::fs::{SealFlags, fcntl_get_seals};
 
+use crate::artifact_cache;
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::dedicated_connections::{run_id, server_info};
@@ -29,7 +30,8 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. The code is `WRONGTYPE` for other types, and `CHANGED` if an artifact is
-    /// replaced while it is being copied.
+    /// replaced while it is being copied. The local cache fails if its disk is full, or if
+    /// `CAIRN_CACHE_DIR` or `CAIRN_CACHE_SIZE` is unusable.
     pub async fn map(&self, key: impl AsRef<[u8]>) -> Result<Option<Mapping>, Error> {
         let key = key.as_ref();
         let file = if self.options().address.starts_with('/') {
@@ -42,7 +44,7 @@ impl Client {
             return self.download(key).await;
         };
         let Some(file) = file else { return Ok(None) };
-        match map_if_immutable(&file).map_err(io_error)? {
+        match map_if_immutable(&file, false).map_err(io_error)? {
             Some(bytes) => Ok(Some(Mapping { bytes, is_zero_copy: true })),
             None => {
                 tracing::warn!("copying an artifact whose file is writable or has a hard link");
@@ -68,12 +70,17 @@ impl Client {
         tokio::time::timeout(self.options().connect_timeout, discovering).await.ok()?
     }
 
-    /// Copies the value into anonymous memory, which is aligned like a mapped file.
+    /// Copies the value into the local cache, or else into anonymous memory, which is aligned like a
+    /// mapped file.
     async fn download(&self, key: &[u8]) -> Result<Option<Mapping>, Error> {
         let mut copy;
         match self.call_slow::<Option<Vec<u8>>>(Cmd::new("GET").arg(key)).await {
             Err(error) if error.code() == Some("WRONGTYPE") => {
                 let Some(artifact) = self.artifact(key).await? else { return Ok(None) };
+                if let Some(file) = artifact_cache::fetch(&artifact).await? {
+                    let bytes = map_if_immutable(&file, true).map_err(io_error)?;
+                    return Ok(bytes.map(|bytes| Mapping { bytes, is_zero_copy: false }));
+                }
                 let len_bytes = usize::try_from(artifact.len_bytes).unwrap_or(usize::MAX);
                 copy = MmapMut::map_anon(len_bytes).map_err(io_error)?;
                 artifact.copy_to(Cursor::new(&mut copy[..])).await?;
@@ -93,14 +100,14 @@ fn is_loopback(address: &str) -> bool {
         || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
-/// Maps a file from CAIRN.MAP, unless it could be written or truncated.
+/// Maps a file from the local cache or from CAIRN.MAP, unless it could be written or truncated.
 #[expect(unsafe_code)]
-fn map_if_immutable(file: &File) -> io::Result<Option<Mmap>> {
+fn map_if_immutable(file: &File, is_cached: bool) -> io::Result<Option<Mmap>> {
     let is_sealed =
         fcntl_get_seals(file).is_ok_and(|it| it.contains(SealFlags::WRITE | SealFlags::SHRINK));
     let metadata = file.metadata()?;
     let is_protected = metadata.permissions().readonly() && metadata.nlink() <= 1;
-    if !is_sealed && !is_protected {
+    if !is_sealed && !is_protected && !is_cached {
         return Ok(None);
     }
     // SAFETY: the file must neither change nor shrink while it is mapped.
@@ -108,12 +115,13 @@ fn map_if_immutable(file: &File) -> io::Result<Option<Mmap>> {
     // 2. An artifact's file cannot be sealed. The node publishes it only once it has no writers, and
     //    then only renames or unlinks it. It has no write permission and no name outside the node's
     //    private directory. As with a shared library, root and its owner are trusted not to force it.
-    // 3. The length is the file's own, read after these checks, so no page lies beyond its end.
+    // 3. A cached file is in this user's private directory, and likewise only renamed or unlinked.
+    // 4. The length is the file's own, read after these checks, so no page lies beyond its end.
     unsafe { Mmap::map(file) }.map(Some)
 }
 
 impl Mapping {
-    /// Whether the memory is shared with the node and other readers, as opposed to a private copy.
+    /// Whether the memory is the node's own, as opposed to a copy.
     #[must_use]
     pub fn is_zero_copy(&self) -> bool {
         self.is_zero_copy
@@ -155,7 +163,7 @@ mod tests {
         for (seals, wanted) in [(write, false), (shrink, false), (write | shrink, true)] {
             let file = File::from(memfd_create("test", MemfdFlags::ALLOW_SEALING)?);
             fcntl_add_seals(&file, seals)?;
-            assert_eq!(map_if_immutable(&file)?.is_some(), wanted, "{seals:?}");
+            assert_eq!(map_if_immutable(&file, false)?.is_some(), wanted, "{seals:?}");
         }
         Ok(())
     }

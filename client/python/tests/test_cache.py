@@ -6,6 +6,7 @@ import errno
 import os
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -74,6 +75,22 @@ def test_a_corrupt_copy_is_fetched_again(far: Client, prefix: str, cache: Path, 
     if harm == "rot":
         os.utime(path, ns=(0, verified_ns - _cache._DAY_NS))
     assert far.artifact(prefix).buffer == LONG[:MIB]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_download_whose_file_was_deleted_keeps_its_own_bytes(cache, is_replaced):
+    data = bytes(range(256)) * 2048
+
+    def pieces():
+        part.unlink()
+        if is_replaced:
+            part.write_bytes(bytes(len(data)))
+        yield memoryview(data)
+
+    part = cache / f"{'a' * 32}.part"
+    with _cache.fetch(part.stem, len(data), zlib.crc32(data), pieces()) as file:
+        assert file.read() == data
+    assert part.exists() == is_replaced
 
 
 def test_a_corrupt_download_is_refused(

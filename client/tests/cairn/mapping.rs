@@ -91,3 +91,25 @@ async fn a_value_is_copied_if_the_socket_belongs_to_another_node() -> TestResult
     assert!(client.map("missing").await?.is_none());
     Ok(())
 }
+
+#[tokio::test]
+async fn remote_readers_share_one_verified_file() -> TestResult {
+    let node = Node::start(&[]);
+    fs::remove_file(socket(&node))?;
+    let (client, bytes) = (Client::connect(node.url()).await?, b"seven b".repeat(700_000));
+    client.put_artifact("a", bytes.len() as u64, &bytes[..]).await?;
+    let (first, second) = tokio::try_join!(client.map("a"), client.map("a"))?;
+    let mappings = [first.unwrap(), second.unwrap()];
+    assert!(mappings.iter().all(|it| !it.is_zero_copy() && it[..] == bytes));
+    assert_eq!(inode(&mappings[0]), inode(&mappings[1]));
+
+    let (id, maps) =
+        (client.artifact("a").await?.unwrap().id, fs::read_to_string("/proc/self/maps")?);
+    let line = maps.lines().find(|line| line.ends_with(&id)).expect("a file is mapped");
+    let path = &line[line.find('/').unwrap()..];
+    assert!(File::open(path)?.try_lock().is_err(), "it could be evicted");
+    drop(mappings);
+    fs::write(path, vec![0; bytes.len()])?;
+    assert!(client.map("a").await?.unwrap()[..] == bytes);
+    Ok(fs::remove_file(path)?)
+}

@@ -202,12 +202,18 @@ def _publish(part: BinaryIO, path: Path) -> BinaryIO:
     os.fsync(part.fileno())
     os.utime(part.fileno(), ns=(time.time_ns(), _today_ns()))
     # No eviction may run while the file passes from one lock to the other.
-    with _locked(path.parent):
-        path.with_suffix(".part").rename(path)
-        file = open(path, "rb", buffering=0)  # noqa: SIM115
-        fcntl.flock(part, fcntl.LOCK_UN)
-        fcntl.flock(file, fcntl.LOCK_SH)
-    return file
+    with suppress(FileNotFoundError), _locked(path.parent), ExitStack() as on_miss:
+        if _is_at(part, path.with_suffix(".part")):
+            path.with_suffix(".part").rename(path)
+            file = on_miss.enter_context(open(path, "rb", buffering=0))
+            if os.path.sameopenfile(file.fileno(), part.fileno()):
+                fcntl.flock(part, fcntl.LOCK_UN)
+                fcntl.flock(file, fcntl.LOCK_SH)
+                on_miss.pop_all()
+                return file
+    # Someone has deleted the file, and its name may now be that of another download.
+    fcntl.flock(part, fcntl.LOCK_SH)
+    return open(os.dup(part.fileno()), "rb", buffering=0)
 
 
 @contextmanager
