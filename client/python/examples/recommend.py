@@ -97,6 +97,8 @@ def report(server: Server, name: str) -> None:
 
 def main(url: str) -> None:
     with cairn_kv.connect(url) as cairn:
+        if cairn.model("recommender").versions():
+            sys.exit("This server has a model 'recommender' already. Use another, or give no URL.")
         trainer = Trainer(cairn)
         trainer.snapshot("untrained")
         trainer.model.switch("untrained")
