@@ -510,6 +510,17 @@ pub(crate) fn blob_len(key_len: usize, inline_len: usize, deadline: bool, nested
     nested_at(key_len > 0xff, deadline) as usize + nested + key_bytes_in_blob(key_len) + inline_len
 }
 
+/// Returns the key and the value in the bytes of a blob, unless it has any optional field.
+pub(crate) fn plain_value_in(block: &[u8]) -> Option<(&[u8], &[u8])> {
+    let head = crate::heap::BlockHeader::of_copy(block)?;
+    let is_plain = head.kind == kind::BLOB && head.aux & !blob::TYPE_MASK == 0;
+    let is_numbered = head.aux == blob::NUMBERED;
+    let count = if is_numbered { head.count & blob::NON_NUMBER_MASK } else { head.count };
+    let body = block.get(HEADER..).filter(|_| is_plain)?;
+    let (key, rest) = body.split_at_checked(count as usize >> 8 & 0xff)?;
+    Some((key, rest.get(..count as usize >> 16)?))
+}
+
 /// Bytes that a key of this length occupies in its blob.
 #[inline]
 fn key_bytes_in_blob(key_len: usize) -> usize {

@@ -12,7 +12,6 @@ mod list;
 mod stream;
 mod zset;
 
-pub use batch_lookup::MEMBERS_PER_BATCH;
 pub(crate) use field_ttl::field_ttl_bytes;
 pub(crate) use list::{LIST_BYTES, ListPart};
 pub use stream::{NameCursor, STREAM_WORDS};

@@ -75,7 +75,9 @@ pub use keyspace::{
 pub use list::SeekResult;
 pub use malloc::{release_free_heap, reuse_long_buffers};
 pub use memory_limit::{limit_within, pool_bytes};
-pub use paging::{DIRECT_READ_BYTES_MIN, DirectCopy, MissingPages, release_idle_buffers};
+pub use paging::{
+    CACHED_ROW_BYTES_MAX, DIRECT_READ_BYTES_MIN, DirectCopy, MissingPages, release_idle_buffers,
+};
 pub use patch::{Patch, PatchHeader};
 pub use pool::{
     Checkpointer, DurableEpoch, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch, Store,

@@ -14,7 +14,7 @@
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER, blob, kind};
 use crate::media::{Media, Medium, non_temporal_copy};
-use crate::paging::RecentReads;
+use crate::paging::{RecentReads, RowCache};
 use crate::transfer::Partial;
 use cairn_protocol::checksum::{Checksums, update};
 use std::panic::Location;
@@ -42,6 +42,9 @@ pub struct Mem {
     /// The size of the page cache if the pool exceeds it, and otherwise 0.
     cache_bytes: AtomicU64,
     pub(crate) recent_reads: RecentReads,
+    /// The popular rows of a paged pool's tables.
+    pub row_cache: RowCache,
+    pub(crate) is_roomy: AtomicBool,
     /// The extra capacity of a pool on disk, in eighths of its limit.
     pub(crate) spare_eighths: AtomicU64,
     /// Held while `trusted_below` is derived.
@@ -81,6 +84,8 @@ impl Mem {
             trusted_below: AtomicU64::new(u64::MAX),
             cache_bytes: AtomicU64::new(0),
             recent_reads: RecentReads::default(),
+            row_cache: RowCache::default(),
+            is_roomy: AtomicBool::new(false),
             spare_eighths: AtomicU64::new(0),
             trust_update: parking_lot::Mutex::new(()),
             before: AtomicU64::new(0),

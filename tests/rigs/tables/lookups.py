@@ -2,7 +2,9 @@
 
 import argparse
 import itertools
+import multiprocessing
 import os
+import socket
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -84,6 +86,30 @@ def on_memmap(matrix: np.ndarray) -> Iterator[tuple[Lookup, None]]:
     yield (lambda ids: matrix.take(ids, axis=0)), None
 
 
+@contextmanager
+def on_socket(matrix: np.ndarray) -> Iterator[tuple[Lookup, int | None]]:
+    """The least that a server can do: `take` in another process, and one reply over loopback."""
+
+    def serve(listener: socket.socket) -> None:
+        peer, _ = listener.accept()
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        while ids := peer.recv(8 * ROWS_PER_LOOKUP, socket.MSG_WAITALL):
+            peer.sendall(matrix.take(np.frombuffer(ids, "int64"), axis=0))
+
+    def lookup(ids: np.ndarray) -> np.ndarray:
+        client.sendall(ids.astype("int64", copy=False))
+        rows = np.empty((len(ids), matrix.shape[1]), matrix.dtype)
+        client.recv_into(rows, 0, socket.MSG_WAITALL)
+        return rows
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = multiprocessing.get_context("fork").Process(target=serve, args=[listener])
+        server.start()
+        with socket.create_connection(listener.getsockname()) as client:
+            yield lookup, server.pid
+        server.join()
+
+
 def compare(row_bytes: int, memory: Path, disk: Path, args: argparse.Namespace) -> None:
     table_bytes = args.table_mib << 20
     count = table_bytes // row_bytes
@@ -94,6 +120,7 @@ def compare(row_bytes: int, memory: Path, disk: Path, args: argparse.Namespace) 
     stores = {
         "Redis": lambda: on_redis(kit.Redis(memory / "redis", program=args.redis), matrix),
         "numpy.memmap": lambda: on_memmap(matrix),
+        "the same behind a socket": lambda: on_socket(matrix),
         "Cairn": lambda: on_cairn(kit.Node(memory / "cairn", options, program=program), matrix),
     }
     if not args.no_disk:
@@ -104,10 +131,10 @@ def compare(row_bytes: int, memory: Path, disk: Path, args: argparse.Namespace) 
     for store, open_store in stores.items():
         with open_store() as (lookup, pid):
             for name, batches in all_batches.items():
-                # The page cache needs time to find the popular rows.
+                # The caches need time to find the popular rows.
                 is_cold = not args.no_disk and store == paged and name != "uniform"
                 cycle = itertools.cycle(batches)
-                measure(lookup, cycle, pid, args.seconds * (3 if is_cold else 0.25))
+                measure(lookup, cycle, pid, args.seconds * (8 if is_cold else 0.25))
                 per_s, client_us, server_us = measure(lookup, cycle, pid, args.seconds)
                 ratio = per_s / baseline.setdefault(name, per_s)
                 figures = f"{per_s:,.0f} | {ratio:.2f} | {client_us:,.0f} | {server_us:,.0f}"

@@ -172,7 +172,7 @@ fn cold_rows_are_prefetched_once_the_pool_exceeds_memory() {
 #[needs(disk)]
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_cold_rows_of_a_table_are_prefetched() -> Result<(), cairn_client::Error> {
+async fn the_cold_rows_of_a_table_are_read_together() -> Result<(), cairn_client::Error> {
     let table_at = async |node: &Node| {
         let client = Client::connect(format!("redis://{}", node.address())).await?;
         client.create_table::<u8>("table", ROW_BYTES).await

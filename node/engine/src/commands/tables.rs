@@ -1,15 +1,16 @@
 //! Commands on [tables](cairn_protocol::table).
 
-use arrayvec::ArrayVec;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::table::{DEFINITION_FIELD, ID_BYTES, PARTITIONS, PackedId, partition_of};
-use cairn_store::collection::MEMBERS_PER_BATCH;
 use cairn_store::{Encoding, Store, Tree, Type, Value};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{MembersPlan, ReadContext, Touch, WriteContext};
 use crate::values::hashes_and_sets::Members;
 use crate::values::table::{Gather, Scatter, no_table};
+
+/// The rows that are read from the disk together.
+const ROWS_PER_BATCH: usize = 2048;
 
 /// CAIRN.GATHER key [key ...] definition ids
 ///
@@ -62,8 +63,8 @@ fn for_each_row(
     row_bytes: usize,
     mut visit: impl FnMut(Option<Value<'_>>) -> Outcome,
 ) -> Outcome {
-    for ids in ids.chunks(MEMBERS_PER_BATCH) {
-        let (mut wanted, mut others) = (ArrayVec::<_, MEMBERS_PER_BATCH>::new(), Vec::new());
+    for ids in ids.chunks(ROWS_PER_BATCH) {
+        let (mut wanted, mut others) = (Vec::with_capacity(ids.len()), Vec::new());
         for id in ids {
             match &partitions[partition_of(*id)] {
                 Some(Members::Tree(tree)) => wanted.push((tree, &id[..])),

@@ -8,7 +8,7 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::op::{Ops, operations};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::table::{DEFINITION_FIELD, ID_BYTES, PARTITIONS, partition_of};
-use cairn_store::{DIRECT_READ_BYTES_MIN, Db, Lookup, Reach};
+use cairn_store::{CACHED_ROW_BYTES_MAX, DIRECT_READ_BYTES_MIN, Db, Lookup, Reach};
 
 use crate::values::table::{Gather, scatter_args};
 
@@ -40,27 +40,26 @@ fn add_nested<'a>(ops: Ops<'a>, depth: u32, out: &mut Vec<Lookup<'a>>) {
         };
         match body {
             Some(body) if depth < DEPTH_MAX => add_nested(operations(body), depth + 1, out),
-            _ if depth > 0 => add_lookups_with(COPIED_STRING_BYTES, (spec, Db(op.db), argv), out),
-            _ => add_lookups(spec, Db(op.db), argv, out),
+            _ => add_lookups_with(depth == 0, (spec, Db(op.db), argv), out),
         }
     }
 }
 
 /// Appends the lookups of a command whose arity has been checked.
 pub fn add_lookups<'a>(spec: &'static Spec, db: Db, argv: Argv<'a>, out: &mut Vec<Lookup<'a>>) {
-    // A larger string is left to its reply, which may bypass the page cache.
-    add_lookups_with(DIRECT_READ_BYTES_MIN, (spec, db, argv), out);
+    add_lookups_with(true, (spec, db, argv), out);
 }
 
-/// `string_bytes` is the largest string that is read whole for a reply.
+/// A read that `may_defer` to a pinned root gets large strings and small rows past the page cache.
 fn add_lookups_with<'a>(
-    string_bytes: u64,
+    may_defer: bool,
     (spec, db, argv): (&'static Spec, Db, Argv<'a>),
     out: &mut Vec<Lookup<'a>>,
 ) {
     if matches!(spec.id, CommandId::Gather | CommandId::Scatter) {
-        return add_rows(spec.id == CommandId::Scatter, db, argv, out);
+        return add_rows(spec.id == CommandId::Scatter, may_defer, (db, argv), out);
     }
+    let string_bytes = if may_defer { DIRECT_READ_BYTES_MIN } else { COPIED_STRING_BYTES };
     let (reach, is_write) =
         (reach_of(spec, argv, string_bytes), spec.answered_by != AnsweredBy::Read);
     let unlisted = match spec.id {
@@ -83,7 +82,12 @@ fn add_lookups_with<'a>(
 }
 
 /// Appends the lookups of a table's rows, whose IDs are packed into one argument.
-fn add_rows<'a>(is_write: bool, db: Db, argv: Argv<'a>, out: &mut Vec<Lookup<'a>>) {
+fn add_rows<'a>(
+    is_write: bool,
+    may_defer: bool,
+    (db, argv): (Db, Argv<'a>),
+    out: &mut Vec<Lookup<'a>>,
+) {
     let mut add = |key, mut fields: Vec<(&'a [u8], Option<f64>)>| {
         fields.push((DEFINITION_FIELD, None));
         let lookup = |members: &[_]| Lookup {
@@ -99,7 +103,8 @@ fn add_rows<'a>(is_write: bool, db: Db, argv: Argv<'a>, out: &mut Vec<Lookup<'a>
         for [key, _, ids, _] in scatter_args(argv) {
             add(key, ids.chunks(ID_BYTES).map(|id| (id, None)).collect());
         }
-    } else if let Ok(Gather { keys, ids, .. }) = Gather::parse(argv) {
+    } else if let Ok(Gather { keys, definition, ids }) = Gather::parse(argv) {
+        let ids = if may_defer && definition.row_bytes <= CACHED_ROW_BYTES_MAX { &[] } else { ids };
         // A popular row occurs many times.
         let mut distinct: Vec<_> = ids.iter().collect();
         distinct.sort_unstable_by_key(|id| u64::from_le_bytes(**id));

@@ -13,7 +13,7 @@ pub mod reader;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_host::clock;
+use cairn_host::{clock, host};
 use cairn_store::{Usage, pool_bytes};
 use tokio::sync::Notify;
 
@@ -26,6 +26,8 @@ const UNFORESEEN_FAULTS: u64 = 32;
 const OFFLOAD_NANOS: u64 = 200_000_000;
 /// A pool may take up to this many eighths of its limit more, as holes that make writes cheap.
 const SPARE_EIGHTHS_MAX: u64 = 3;
+/// The cached rows of tables take at most this percentage of the RAM. Their index needs the rest.
+const ROW_CACHE_PERCENT: u64 = 40;
 
 /// A replica's state while the node's pools do not fit in memory.
 #[derive(Debug, Default)]
@@ -119,6 +121,15 @@ impl Resources {
         self.eighths_in((ram_bytes / 2).min(self.remaining_disk_bytes(pools_bytes) / 8))
     }
 
+    /// Whether the pools could be three times as large, which holes and dead blocks can make them: in
+    /// RAM, within their limit, and in a quarter of their disk.
+    fn is_roomy(&self, pools: &[Usage]) -> bool {
+        let pools_bytes = pools.iter().map(|usage| usage.extents_bytes).sum();
+        let disk_bytes = self.free_bytes.saturating_add(pools_bytes) / 4;
+        let bytes = pools_share(self.cache_bytes).min(self.limit_bytes).min(disk_bytes);
+        !pools.is_empty() && 3 * compacted_bytes(pools) <= bytes
+    }
+
     fn remaining_disk_bytes(&self, pools_bytes: u64) -> u64 {
         self.free_bytes.saturating_add(pools_bytes).saturating_sub(pool_bytes(self.limit_bytes))
     }
@@ -152,7 +163,12 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
         false if usages.is_empty() || !replicas.iter().all(|it| it.is_standalone()) => 0,
         false => resources.cached_spare_eighths(pools_bytes),
     };
+    let row_caches = pools.iter().filter(|(mem, _)| mem.row_cache.is_wanted()).count().max(1);
+    let row_cache_bytes = cache_bytes.unwrap_or(0) / 100 * ROW_CACHE_PERCENT / row_caches as u64;
+    let free_ram_bytes = cache_bytes.and_then(|_| host::free_memory_bytes());
     for (replica, (mem, _)) in replicas.iter().zip(pools) {
+        mem.row_cache.review(row_cache_bytes, free_ram_bytes.unwrap_or(u64::MAX));
+        mem.set_roomy(resources.is_roomy(&usages));
         replica.paging.cache_bytes.store(cache_bytes.unwrap_or(0), Ordering::Relaxed);
         mem.set_spare_eighths(spare_eighths);
         replica.paging.hot_keys.resize(cache_bytes.unwrap_or(0) / replicas.len() as u64);
@@ -169,6 +185,16 @@ mod tests {
     fn holes_do_not_keep_paging_on() {
         let pool = |live_bytes| Usage { extents_bytes: 720, live_bytes, ..Usage::default() };
         assert_eq!([240, 480].map(|live| fits(&[pool(live)], 600)), [true, false]);
+    }
+
+    #[test]
+    fn holes_need_room_in_ram_below_the_limit_and_on_the_disk() {
+        let pool = Usage { extents_bytes: 100, live_bytes: 80, ..Usage::default() };
+        let is_roomy = |[cache_bytes, limit_bytes, free_bytes]: [u64; 3]| {
+            Resources { cache_bytes, limit_bytes, free_bytes }.is_roomy(&[pool])
+        };
+        let all = [[360, 270, 980], [350, 270, 980], [360, 260, 980], [360, 270, 900]];
+        assert_eq!(all.map(is_roomy), [true, false, false, false]);
     }
 
     #[test]

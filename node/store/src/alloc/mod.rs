@@ -186,7 +186,7 @@ struct Class {
     /// Slabs with free blocks; entries may be stale and are validated on use. FIFO, because the
     /// oldest has accumulated more free blocks, which improves write locality.
     partial: VecDeque<u64>,
-    /// In a paged pool, the number of leading entries of `partial` that are being read ahead.
+    /// In a pool that keeps its holes, the number of leading entries of `partial` that are chosen.
     prepared: usize,
 }
 

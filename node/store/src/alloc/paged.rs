@@ -1,7 +1,7 @@
-//! Allocation in a [paged](crate::paging) pool.
+//! Allocation in a pool on disk that [keeps its holes](crate::persist::Mem::keeps_holes).
 //!
-//! Filling a single hole reads a page from the disk and writes all of it back. So while free slabs
-//! are plentiful, a slab is reused only once half of it is free, and it is read ahead of its use.
+//! Filling a single hole writes a whole page, which a [paged](crate::paging) pool must also read. So
+//! while free slabs are plentiful, a slab is reused only once half of it is free, and is read ahead.
 //! Nothing is copied, and the holes cost about a third more disk space.
 
 use super::{Alloc, slab_at, slab_record};
@@ -18,7 +18,7 @@ const SPARE_DIVISOR: u64 = 12;
 impl Alloc {
     /// Takes the next of a class's partial slabs, unless a free slab should be used instead.
     pub(super) fn next_partial(&mut self, class: usize) -> Option<u64> {
-        if self.mem.is_paged() {
+        if self.mem.keeps_holes() {
             let may_spread = self.may_spread();
             while self.classes[class].prepared < PREPARED_SLABS
                 && self.prepare_partial(class, may_spread)

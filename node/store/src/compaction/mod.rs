@@ -42,10 +42,10 @@ const PRESSURE_TRIGGER_PERCENT: u64 = 104;
 const EXCESS_PERCENT: u64 = 110;
 /// Dead blocks are worth waiting for once they take 1/N of the slabs in use.
 const EXCESS_DEAD_DIVISOR: u64 = 32;
-/// A paged pool keeps its holes, since closing them costs far more disk traffic than filling them.
-/// These replace the trigger and the target while it has free slabs.
-const PAGED_TRIGGER_PERCENT: u64 = 250;
-const PAGED_TARGET_PERCENT: u64 = 180;
+/// The trigger and the target of a pool that keeps its holes, since closing them costs far more disk
+/// traffic than filling them.
+const HOLES_TRIGGER_PERCENT: u64 = 250;
+const HOLES_TARGET_PERCENT: u64 = 180;
 /// Epochs to wait before compacting an over-capacity pool again. Retries are periodic because one
 /// block at the end of the file can prevent truncation, and no counter shows when that block is
 /// freed.
@@ -180,9 +180,9 @@ impl Store {
         let alloc = &self.heap.alloc;
         let usage = alloc.usage();
         let used = usage.used_bytes.saturating_sub(usage.dead_bytes);
-        let is_wasteful = if self.heap.mem.is_paged() {
+        let is_wasteful = if self.heap.mem.keeps_holes() {
             usage.extents_bytes.saturating_sub(usage.dead_bytes)
-                > self.target_bytes(PAGED_TRIGGER_PERCENT) + 4 * EXTENT
+                > self.target_bytes(HOLES_TRIGGER_PERCENT) + 4 * EXTENT
         } else {
             used > self.target_bytes(TRIGGER_PERCENT)
                 || alloc.is_oversized(Alloc::extents_for(used.div_ceil(SLAB)))
@@ -210,10 +210,10 @@ impl Store {
     /// Returns the slab usage that a pass aims for.
     fn wanted_bytes(&self) -> u64 {
         let tight_bytes = self.target_bytes(LOW_SPACE_TARGET_PERCENT);
-        if self.heap.mem.is_paged() {
+        if self.heap.mem.keeps_holes() {
             let capacity_bytes = self.usage().capacity_bytes;
             let roomy_bytes = capacity_bytes - capacity_bytes / LOW_SPACE_DIVISOR;
-            return roomy_bytes.clamp(tight_bytes, self.target_bytes(PAGED_TARGET_PERCENT));
+            return roomy_bytes.clamp(tight_bytes, self.target_bytes(HOLES_TARGET_PERCENT));
         }
         if self.is_low_on_space() { tight_bytes } else { self.target_bytes(TARGET_PERCENT) }
     }

@@ -1,4 +1,4 @@
-//! Reads cold, large strings past the page cache.
+//! Reads cold, large strings and [rows](super::row_cache) past the page cache.
 //!
 //! Caching a page costs more CPU time than reading it, and displaces a hot one. So a string enters
 //! the cache only if it is read again soon, as in the 2Q algorithm. A direct read is an optimization:
@@ -77,9 +77,7 @@ impl RecentReads {
 
 /// Verified copies of a string's consecutive, full chunks, each with its header.
 pub struct DirectCopy {
-    buffers: Vec<DirectBuffer>,
-    /// The buffers counted as taken.
-    reserved: usize,
+    lease: Lease,
     /// The bytes of the string that it holds.
     range: Range<u64>,
 }
@@ -108,7 +106,9 @@ impl Value<'_> {
         if is_small(len_bytes) || mem.recent_reads.is_repeated(read, len_bytes, cache_bytes) {
             return None;
         }
-        let mut copy = DirectCopy::allocate(numbers.start, chunks.len(), cache_bytes)?;
+        let lease = Lease::take(chunks.len().div_ceil(CHUNKS_PER_BUFFER), cache_bytes)?;
+        let range = numbers.start * size..(numbers.start + chunks.len() as u64) * size;
+        let mut copy = DirectCopy { lease, range };
         copy.fill(cache, &chunks)?;
         let is_valid = copy.blocks().zip(&chunks).all(|(block, at)| is_full_chunk(*at, block));
         is_valid.then_some(copy)
@@ -148,30 +148,11 @@ fn is_full_chunk(at: Offset, block: &[u8]) -> bool {
 }
 
 impl DirectCopy {
-    /// Takes buffers for `count` chunks from number `first` on, unless that exceeds the budget.
-    fn allocate(first: u64, count: usize, cache_bytes: u64) -> Option<DirectCopy> {
-        let reserved = count.div_ceil(CHUNKS_PER_BUFFER);
-        let mut spares = SPARES.lock();
-        let taken = spares.taken_buffers + reserved;
-        if (taken * BUFFER_BYTES) as u64 > cache_bytes / BUFFERS_DIVISOR {
-            return None;
-        }
-        let kept = spares.buffers.len().saturating_sub(reserved);
-        let buffers = spares.buffers.split_off(kept);
-        (spares.taken_buffers, spares.unused_buffers) = (taken, spares.unused_buffers.min(kept));
-        drop(spares);
-        let range = first * CHUNK_BYTES as u64..(first + count as u64) * CHUNK_BYTES as u64;
-        let mut copy = DirectCopy { buffers, reserved, range };
-        while copy.buffers.len() < reserved {
-            copy.buffers.push(DirectBuffer::new().ok()?);
-        }
-        Some(copy)
-    }
-
     /// Reads each run of adjacent chunks with one request.
     fn fill(&mut self, cache: PageCache<'_>, chunks: &[Offset]) -> Option<()> {
         let (file, mut reads) = (cache.direct_file()?, Vec::new());
-        for (buffer, chunks) in self.buffers.iter_mut().zip(chunks.chunks(CHUNKS_PER_BUFFER)) {
+        for (buffer, chunks) in self.lease.buffers.iter_mut().zip(chunks.chunks(CHUNKS_PER_BUFFER))
+        {
             let mut rest = buffer.bytes_mut();
             for run in runs(chunks) {
                 reads.push((run[0], rest.split_off_mut(..run.len() * BLOCK_MAX)?));
@@ -181,7 +162,8 @@ impl DirectCopy {
     }
 
     fn blocks(&self) -> impl Iterator<Item = &[u8]> {
-        self.buffers
+        self.lease
+            .buffers
             .iter()
             .flat_map(|buffer| buffer.bytes().as_chunks::<BLOCK_MAX>().0)
             .map(|it| &it[..])
@@ -209,14 +191,73 @@ impl DirectCopy {
             let (number, within) = (at as usize / CHUNK_BYTES, at as usize % CHUNK_BYTES);
             let len_bytes = (CHUNK_BYTES - within).min((end - at) as usize);
             let start = number % CHUNKS_PER_BUFFER * BLOCK_MAX + HEADER + within;
-            sink(&self.buffers[number / CHUNKS_PER_BUFFER].bytes()[start..start + len_bytes]);
+            sink(&self.lease.buffers[number / CHUNKS_PER_BUFFER].bytes()[start..start + len_bytes]);
             at += len_bytes as u64;
         }
         value.read(rest, sink)
     }
 }
 
-impl Drop for DirectCopy {
+/// Reads small ranges of the pool together, and passes each to `sink` with its number. Blocks. Stops
+/// at the first failure.
+pub(super) fn read_blocks(
+    mem: &Mem,
+    blocks: &[Range<Offset>],
+    mut sink: impl FnMut(usize, &[u8]),
+) -> Option<()> {
+    let (cache_bytes, cache) = (mem.cache_bytes()?, mem.media().page_cache()?);
+    let file = cache.direct_file().filter(|_| !blocks.is_empty())?;
+    let mut lease = Lease::take(1, cache_bytes)?;
+    let buffer = lease.buffers[0].bytes_mut();
+    let mut numbers = Vec::from_iter(0..blocks.len());
+    numbers.sort_unstable_by_key(|number| blocks[*number].start);
+    // A block spans at most two pages.
+    for numbers in numbers.chunks(BUFFER_BYTES / (2 * PAGE as usize)) {
+        let pages_of = |block: &Range<Offset>| block.start / PAGE..block.end.div_ceil(PAGE);
+        let mut pages = Vec::from_iter(numbers.iter().flat_map(|at| pages_of(&blocks[*at])));
+        pages.sort_unstable();
+        pages.dedup();
+        let (mut rest, mut reads) = (&mut *buffer, Vec::new());
+        for run in pages.chunk_by(|page, next| page + 1 == *next) {
+            reads.push((run[0] * PAGE, rest.split_off_mut(..run.len() * PAGE as usize)?));
+        }
+        with_queue(|queue| queue.read(file, &mut reads).ok())?;
+        for &number in numbers {
+            let Range { start, end } = blocks[number];
+            let from = pages.binary_search(&(start / PAGE)).ok()? as u64 * PAGE + start % PAGE;
+            sink(number, &buffer[from as usize..(from + end - start) as usize]);
+        }
+    }
+    Some(())
+}
+
+/// Buffers that are counted as taken.
+struct Lease {
+    buffers: Vec<DirectBuffer>,
+    reserved: usize,
+}
+
+impl Lease {
+    /// Takes so many buffers, unless that exceeds the budget.
+    fn take(reserved: usize, cache_bytes: u64) -> Option<Lease> {
+        let mut spares = SPARES.lock();
+        let taken = spares.taken_buffers + reserved;
+        if (taken * BUFFER_BYTES) as u64 > cache_bytes / BUFFERS_DIVISOR {
+            return None;
+        }
+        let kept = spares.buffers.len().saturating_sub(reserved);
+        let buffers = spares.buffers.split_off(kept);
+        (spares.taken_buffers, spares.unused_buffers) = (taken, spares.unused_buffers.min(kept));
+        drop(spares);
+        let mut lease = Lease { buffers, reserved };
+        while lease.buffers.len() < reserved {
+            lease.buffers.push(DirectBuffer::new().ok()?);
+        }
+        Some(lease)
+    }
+}
+
+impl Drop for Lease {
     fn drop(&mut self) {
         let mut spares = SPARES.lock();
         spares.taken_buffers -= self.reserved;

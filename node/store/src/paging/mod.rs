@@ -10,12 +10,15 @@
 
 mod direct_reads;
 mod read_ahead;
+mod row_cache;
 #[cfg(all(test, not(miri)))]
 mod tests;
 
 pub(crate) use direct_reads::RecentReads;
 pub use direct_reads::{DIRECT_READ_BYTES_MIN, DirectCopy, release_idle_buffers};
 pub(crate) use read_ahead::Window;
+pub(crate) use row_cache::{BlobId, RowReader};
+pub use row_cache::{CACHED_ROW_BYTES_MAX, RowCache};
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -104,6 +107,16 @@ impl Mem {
     /// cheap.
     pub fn set_spare_eighths(&self, eighths: u64) {
         self.spare_eighths.store(eighths, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Sets whether a pool that fits in RAM has enough of it to [keep its holes](Self::keeps_holes).
+    pub fn set_roomy(&self, is_roomy: bool) {
+        self.is_roomy.store(is_roomy, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Whether the pool leaves small holes unfilled, so that a checkpoint has fewer pages to write.
+    pub(crate) fn keeps_holes(&self) -> bool {
+        self.is_paged() || self.is_roomy.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn id(&self) -> usize {

@@ -296,3 +296,117 @@ fn a_slot_is_dropped_without_reading_its_keys() {
     let resident = pages.filter(|page| cache.is_resident(page * PAGE, 1, &mut missing)).count();
     assert!(pool.store.len(DB) == 0 && resident < 500, "{resident} pages");
 }
+
+const HASH: Meta = Meta { ty: Type::Hash, encoding: Encoding::Hashtable, deadline_ms: None };
+
+impl Paged {
+    /// Writes rows that consist of their ID and `version`.
+    fn put_rows(&mut self, ids: impl Iterator<Item = u64>, version: u8) {
+        let (key, mut ids) = (self.store.key(b"table"), ids);
+        let put = |edit: &mut crate::Edit<'_>| {
+            ids.try_for_each(|id| edit.put(&id.to_le_bytes(), &row(id, version)).map(drop))
+        };
+        match self.store.get(DB, &key).unwrap() {
+            Some(_) => self.store.edit(DB, &key, put).map(drop).unwrap(),
+            None => self.store.build(DB, &key, HASH, put).map(drop).unwrap(),
+        }
+    }
+
+    /// Opens a pool with cold rows, and an empty cache for them.
+    fn with_rows(path: &Path, count: u64) -> Paged {
+        let mut pool = Paged::open(path);
+        pool.put_rows(0..count, 0);
+        gather(pool.store.view(), &[0]).unwrap();
+        pool.store.mem_arc().row_cache.review(16 << 20, u64::MAX);
+        pool.evict_pages();
+        pool
+    }
+}
+
+fn row(id: u64, version: u8) -> Vec<u8> {
+    [&id.to_le_bytes()[..], &[version; 600]].concat()
+}
+
+fn gather(view: crate::View<'_>, ids: &[u64]) -> Result<Vec<Option<Vec<u8>>>> {
+    let tree = view.tree(&view.get(DB, &view.key(b"table"))?.unwrap()).unwrap();
+    let (names, mut rows) = (Vec::from_iter(ids.iter().map(|id| id.to_le_bytes())), Vec::new());
+    let wanted = Vec::from_iter(names.iter().map(|name| (&tree, &name[..])));
+    crate::Tree::members(&wanted, row(0, 0).len(), |value| {
+        value.map(|it| it.to_vec()).transpose().map(|row| rows.push(row))
+    })?;
+    Ok(rows)
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_cold_row_is_read_once_and_leaves_its_page_on_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let pool = Paged::with_rows(&dir.path().join("pool"), 5000);
+    let (view, ids) = (pool.store.view(), Vec::from_iter((0..5000).step_by(7).chain([0, 7])));
+    let rows = Vec::from_iter(ids.iter().map(|id| Some(row(*id, 0))));
+    assert!(view.if_resident(|| gather(view, &ids)).is_none());
+    assert_eq!(gather(view, &ids).unwrap(), rows);
+    assert_eq!(view.if_resident(|| gather(view, &ids).unwrap()), Some(rows));
+    assert!(view.if_resident(|| gather(view, &[701])).is_none(), "its neighbor is still cold");
+    pool.store.mem_arc().row_cache.review(16 << 20, 0);
+    assert!(view.if_resident(|| gather(view, &ids)).is_none(), "RAM is short");
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn cached_rows_follow_updates_that_reuse_their_blocks_and_pinned_roots_keep_theirs() {
+    for seed in seeds(2) {
+        let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng(seed));
+        let mut pool = Paged::with_rows(&dir.path().join("pool"), 200);
+        let (ids, mut versions) = (Vec::from_iter(0..210), [0; 200]);
+        let rows = |versions: &[u8; 200]| {
+            Vec::from_iter(ids.iter().map(|id| Some(row(*id, *versions.get(*id as usize)?))))
+        };
+        for version in 1..40 {
+            let (pin, before) = (pool.store.pin(), rows(&versions));
+            let changed = Vec::from_iter((0..200).filter(|_| version < 20 || rng.below(9) == 0));
+            changed.iter().for_each(|id| versions[*id as usize] = version);
+            pool.put_rows(changed.into_iter(), version);
+            if version < 20 || rng.below(3) > 0 {
+                pool.evict_pages();
+            }
+            assert_eq!(gather(pool.store.view(), &ids).unwrap(), rows(&versions), "seed {seed}");
+            assert_eq!(gather(pin.view(), &ids).unwrap(), before, "seed {seed}");
+        }
+    }
+}
+
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_corrupt_cold_row_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pool = Paged::with_rows(&dir.path().join("pool"), 200);
+    let view = pool.store.view();
+    let tree = view.tree(&view.get(DB, &view.key(b"table")).unwrap().unwrap()).unwrap();
+    let at = tree.member(&7u64.to_le_bytes()).unwrap().unwrap().at;
+    pool.store.mem_arc().store(at + 100, &[1]).unwrap();
+    pool.evict_pages();
+    assert!(matches!(gather(pool.store.view(), &[6, 7]), Err(StoreError::Corrupt(_))));
+}
+
+// Promise: reference/guarantees.md#durability
+#[cairn_needs::needs(disk)]
+#[test]
+fn a_checkpoint_in_parts_leaves_no_page_unwritten() {
+    for parts_max in [0, 1, 3, u32::MAX] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut pool, parts) = (Paged::open(&dir.path().join("pool")), std::cell::Cell::new(0));
+        pool.put_rows(0..8000, 1);
+        pool.store.set_applied(Term(1), LogIndex(1), 0);
+        let is_awaited = || parts.replace(parts.get() + 1) == parts_max;
+        let sealed = pool.store.seal().unwrap();
+        pool.checkpointer.checkpoint_gradually(sealed, &is_awaited).unwrap();
+        assert!(parts.get() > parts_max.min(8), "{parts:?}");
+        // The kernel keeps dirty pages.
+        let mem = pool.store.mem_arc();
+        let (cache, len_bytes) = (mem.media().page_cache().unwrap(), mem.media().len());
+        let all = Vec::from_iter(0..len_bytes / PAGE);
+        cache.evict(&all);
+        assert_eq!(cache.missing(0, len_bytes).len(), all.len(), "{parts_max} parts");
+    }
+}

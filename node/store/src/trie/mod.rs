@@ -161,18 +161,33 @@ fn find_in_leaf<E: Entries>(
 /// [`StoreError::Corrupt`] when a node on the path is corrupt.
 #[inline]
 pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<Option<Offset>> {
+    let Some((leaf, depth)) = find_leaf(mem, root, hash)? else { return Ok(None) };
+    let (found, _) = find_in_leaf(mem, leaf, depth, hash, entries)?;
+    if found.is_none() {
+        // A corrupt entry would look like a missing one.
+        mem.verify_data(leaf, LEAF_LEN)?;
+    }
+    Ok(found.map(|(_, entry)| entry))
+}
+
+/// Returns the leaf for `hash` and its first entry that may have the key, without reading the entry.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] when a node on the path is corrupt.
+pub(crate) fn find_candidate(mem: &Mem, root: u64, hash: u64) -> Result<Option<(Offset, Offset)>> {
+    let Some((leaf, depth)) = find_leaf(mem, root, hash)? else { return Ok(None) };
+    let word = leaf_words(mem, leaf)?.find(|it| (it >> OFFSET_BITS) as u16 == tag_at(hash, depth));
+    Ok(word.map(|word| (leaf, word & OFFSET_MASK)))
+}
+
+/// Returns the leaf for `hash`, and its depth.
+#[inline(always)]
+fn find_leaf(mem: &Mem, root: u64, hash: u64) -> Result<Option<(Offset, u32)>> {
     let (mut word, mut depth, mut k) = (root, 0, 0);
     loop {
         match Pointer::of(word)? {
             Pointer::Nothing => return Ok(None),
-            Pointer::Leaf(leaf, local) => {
-                let (found, _) = find_in_leaf(mem, leaf, depth - k + local, hash, entries)?;
-                if found.is_none() {
-                    // A corrupt entry would look like a missing one.
-                    mem.verify_data(leaf, LEAF_LEN)?;
-                }
-                return Ok(found.map(|(_, entry)| entry));
-            }
+            Pointer::Leaf(leaf, local) => return Ok(Some((leaf, depth - k + local))),
             Pointer::Directory(directory, bits) => {
                 if depth + bits > HASH_BITS {
                     return Err(StoreError::corrupt("a trie deeper than its hash", directory));
@@ -215,6 +230,21 @@ pub fn step(mem: &Mem, hash: u64, at: &mut PrefetchCursor) -> Result<bool> {
             }
             Ok(false)
         }
+    }
+}
+
+/// Like [`step`], within a probe of a paged pool. It ends at the leaf.
+///
+/// # Errors
+/// [`StoreError::NotResident`]; [`StoreError::Corrupt`] when a node on the path is corrupt.
+pub(crate) fn probe_step(mem: &Mem, hash: u64, at: &mut PrefetchCursor) -> Result<bool> {
+    match Pointer::of(at.word)? {
+        Pointer::Nothing => Ok(false),
+        Pointer::Directory(directory, k) => {
+            mem.check_resident(directory, directory_len(k))?;
+            step(mem, hash, at)
+        }
+        Pointer::Leaf(leaf, _) => mem.check_resident(leaf, LEAF_LEN).map(|_| false),
     }
 }
 
