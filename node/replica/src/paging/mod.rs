@@ -150,13 +150,7 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
     let usages: Vec<Usage> = on_disk.map(|(_, usage)| *usage).collect();
     let pools_bytes: u64 = usages.iter().map(|usage| usage.extents_bytes).sum();
     let cache_bytes = Some(resources.cache_bytes.max(1)).filter(|bytes| !fits(&usages, *bytes));
-    if cache_bytes.is_some() && !replicas.iter().any(|replica| replica.paging.is_on()) {
-        tracing::info!(
-            "the pools take {pools_bytes} bytes, and there are {} bytes of memory: commands will \
-             read from the disk",
-            resources.cache_bytes
-        );
-    }
+    let was_paged = replicas.iter().any(|replica| replica.paging.is_on());
     let spare_eighths = match compacted_bytes(&usages) > resources.cache_bytes {
         true => resources.spare_eighths(pools_bytes),
         // A member's pool must also fit on its peers, whose storage is unknown.
@@ -173,6 +167,13 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
         mem.set_spare_eighths(spare_eighths);
         replica.paging.hot_keys.resize(cache_bytes.unwrap_or(0) / replicas.len() as u64);
         mem.set_paged(cache_bytes);
+    }
+    if cache_bytes.is_some() && !was_paged {
+        tracing::info!(
+            "the pools take {pools_bytes} bytes, and there are {} bytes of memory: commands will \
+             read from the disk",
+            resources.cache_bytes
+        );
     }
     cairn_store::release_idle_buffers();
 }
