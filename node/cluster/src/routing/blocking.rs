@@ -311,7 +311,6 @@ impl RemoteShard {
         match self.local()?.replica().raft.role() {
             Role::Leader => Some(self.any_replica.transport().map_or(NodeId(0), |own| own.node())),
             Role::Follower(leader) => leader,
-            _ => None,
         }
     }
 
