@@ -303,11 +303,16 @@ fn crc32_of(file: &File) -> io::Result<u32> {
 }
 
 fn mark_verified(file: &File) -> io::Result<()> {
-    file.set_times(FileTimes::new().set_accessed(SystemTime::now()).set_modified(today()))
+    file.set_times(FileTimes::new().set_accessed(now()).set_modified(today()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the files' times are compared across processes")]
+fn now() -> SystemTime {
+    SystemTime::now()
 }
 
 fn today() -> SystemTime {
-    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let now_s = now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     UNIX_EPOCH + Duration::from_secs(now_s / DAY_S * DAY_S)
 }
 
