@@ -36,8 +36,6 @@ use super::serve_blocking::LONG_POLL_TIMEOUT;
 const REQUEUE_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum timeout of a request for deliveries.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often such a request checks for a new leader. Each check wakes an idle node.
-const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client of a blocking command.
 pub struct BlockingCaller<'a> {
@@ -99,7 +97,7 @@ impl RemoteShard {
                 return Ok(WaitOutcome::WrongShard(op));
             }
             let router = self.local();
-            let locator = router.as_deref().map_or(Locator::Hints(self), Locator::Raft);
+            let locator = self.locator(router.as_deref());
             if let Some(text) = locator.permanent_error() {
                 return Ok(WaitOutcome::Refused(text));
             }
@@ -113,7 +111,7 @@ impl RemoteShard {
                     None => WaitAttempt::NoLeader,
                 },
                 Leader::Remote(leader) => {
-                    self.wait_remote(leader, &wait, &op, caller, &on_wait).await?
+                    self.wait_remote((locator, leader), &wait, &op, caller, &on_wait).await?
                 }
                 Leader::Unknown => WaitAttempt::NoLeader,
             };
@@ -208,7 +206,7 @@ impl RemoteShard {
     /// Waits at a remote leader.
     async fn wait_remote(
         &self,
-        leader: NodeId,
+        (locator, leader): (Locator<'_>, NodeId),
         wait: &WaitGuard<'_>,
         op: &[u8],
         caller: &BlockingCaller<'_>,
@@ -220,7 +218,6 @@ impl RemoteShard {
         batch.push_encoded(spec, |out| out.extend_from_slice(op));
         let request = PeerRequest::Enqueue(batch.pack(wait.number()), self.waits.received());
         self.waits.mark_requested(wait);
-        let locator = Locator::Hints(self);
         let response = locator.ask(leader, Class::Replication, request).await;
         let position = match locator.handle_response(leader, response, false) {
             Ok(LeaderReply { flags, count, payload }) => {
@@ -301,16 +298,16 @@ impl RemoteShard {
         }
     }
 
-    /// Returns the presumed leader.
-    fn likely_leader(&self) -> NodeId {
-        self.known_leader().unwrap_or_else(|| self.leader())
+    fn locator<'a>(&'a self, local: Option<&'a Router>) -> Locator<'a> {
+        local.map_or(Locator::Hints(self), Locator::Raft)
     }
 
-    /// Returns the leader that the local replica follows, or is.
-    fn known_leader(&self) -> Option<NodeId> {
-        match self.local()?.replica().raft.role() {
-            Role::Leader => Some(self.any_replica.transport().map_or(NodeId(0), |own| own.node())),
-            Role::Follower(leader) => leader,
+    /// Returns the presumed leader.
+    fn likely_leader(&self) -> NodeId {
+        match self.local().map(|router| router.replica().raft.role()) {
+            Some(Role::Leader) => self.any_replica.transport().map_or(NodeId(0), |own| own.node()),
+            Some(Role::Follower(Some(leader))) => leader,
+            _ => self.leader(),
         }
     }
 
@@ -322,23 +319,16 @@ impl RemoteShard {
         timeout: Duration,
     ) -> Result<Forwarded, CallError> {
         let is_own = self.any_replica.transport().is_some_and(|own| own.node() == node);
-        if let Some(router) = self.local().filter(|_| is_own) {
+        let local = self.local();
+        if let Some(router) = local.as_ref().filter(|_| is_own) {
             let answered = router.serve_waits(node, request).await;
             return answered.map_err(|refused| CallError::Refused { to: node, refused });
         }
-        let forwarder = self.forwarder();
-        // A dead leader's successor has the deliveries long before the timeout.
-        let replaced = async {
-            while self.known_leader().is_none_or(|leader| leader == node) {
-                forwarder.sleep(SUCCESSOR_CHECK_INTERVAL).await;
-            }
-        };
-        let timed_out = || Err(CallError::Timeout { to: node, after: timeout });
+        let (locator, forwarder) = (self.locator(local.as_deref()), self.forwarder());
         tokio::select! {
             biased;
-            response = forwarder.send(node, Class::Messages, request) => response,
-            () = forwarder.sleep(timeout) => timed_out(),
-            () = replaced => timed_out(),
+            response = locator.ask(node, Class::Messages, request) => response,
+            () = forwarder.sleep(timeout) => Err(CallError::Timeout { to: node, after: timeout }),
         }
     }
 

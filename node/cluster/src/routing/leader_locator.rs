@@ -16,7 +16,7 @@ use super::forwarder::{
 use super::remote_shard::RemoteShard;
 use super::router::Router;
 
-/// Interval between checks of the local replica's leader while a reply is pending.
+/// Interval between checks of a silent or former leader while a reply is pending.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between liveness probes while a reply is pending, without a local replica.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -174,7 +174,9 @@ impl<'a> Locator<'a> {
                 let (mut silence, silence_max) = (Duration::ZERO, forwarder.probe_timeout());
                 while replica.raft.role() == Role::Follower(Some(leader)) {
                     silence = replica.view().heard_ago(forwarder.now()).unwrap_or_default();
-                    forwarder.sleep(LEADER_CHECK_INTERVAL).await;
+                    // No election starts before a long silence, so a long poll rarely wakes up.
+                    let quiet = silence_max.saturating_sub(silence);
+                    forwarder.sleep(quiet.max(LEADER_CHECK_INTERVAL)).await;
                 }
                 // The leader has changed. After a leadership transfer the old leader still answers
                 // the requests that it accepted, so keep waiting while it is alive. If it was
