@@ -222,13 +222,11 @@ impl Store {
         }
     }
 
-    /// Whether the chunks below a node are freed without reading them, which would cost a paged pool
-    /// a quarter of the value. Their birth does not matter if nothing retains blocks, and they are no
-    /// younger than the node.
+    /// Whether the chunks below a node are freed without reading and verifying them. Their birth does
+    /// not matter if nothing retains blocks, and they are no younger than the node.
     fn frees_chunks_unread(&self, pile: DropList, node: Offset) -> bool {
         let heap = &self.heap;
-        heap.mem.is_paged()
-            && pile.cell.is_none()
+        pile.cell.is_none()
             && heap.keep_upto == 0
             && heap.shared_upto == 0
             && heap.owns(node).is_ok_and(|is_owned| !is_owned)
