@@ -48,7 +48,9 @@ fn named<'a>(element: Value<'a>, root: Offset) -> Result<Named<'a>> {
 
 /// Encodes a name and value as an element.
 fn encode_named(name: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut element = Vec::with_capacity(3 + name.len() + value.len());
+    let len = name.len() + value.len();
+    assert!(len <= layout::ELEMENT_MAX, "a name and its value have {len} bytes");
+    let mut element = Vec::with_capacity(3 + len);
     match u8::try_from(name.len()) {
         Ok(len) if len != layout::LONG => element.push(len),
         _ => {
@@ -195,6 +197,20 @@ impl<'a> Tree<'a> {
         Ok(first)
     }
 
+    /// Returns the last name-value pair before `name`, with its index.
+    ///
+    /// # Errors
+    /// As [`Tree::words`].
+    pub fn last_named_before(&self, name: &[u8]) -> Result<Option<(u64, Named<'a>)>> {
+        let (root, mut last) = (self.roots.order, None);
+        let spot = seek_name(self.mem(), root, name)?;
+        spot.walk_back(self.mem(), root, &mut |element| {
+            last = Some((spot.sought.place - 1, named(element, root)?));
+            Ok(false)
+        })?;
+        Ok(last)
+    }
+
     /// Visits name-value pairs forwards, starting at the last one before a position.
     ///
     /// # Errors
@@ -272,9 +288,17 @@ impl Edit<'_> {
         self.write_named(name, value, false)
     }
 
+    /// Like [`Edit::put_named`] without its search, for a name that is at `index`.
+    ///
+    /// # Errors
+    /// As [`Edit::put_named`].
+    pub fn replace_named_at(&mut self, index: u64, name: &[u8], value: &[u8]) -> Result<()> {
+        debug_assert!(self.tree()?.names_before(name)? == index, "another name is there");
+        let element = encode_named(name, value);
+        self.with_element(ListPart::Secondary, &element, |list, item| list.set(index, item))
+    }
+
     fn write_named(&mut self, name: &[u8], value: &[u8], replaces: bool) -> Result<bool> {
-        let len = name.len() + value.len();
-        assert!(len <= layout::ELEMENT_MAX, "a name and its value have {len} bytes");
         let element = encode_named(name, value);
         let root = self.store.heap.get(self.order_cell())?;
         let spot = seek_name(&self.store.heap.mem, root, name)?;

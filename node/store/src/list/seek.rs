@@ -122,12 +122,15 @@ pub(crate) fn seek_anywhere<'a>(
     root: Offset,
     mut compare: impl FnMut(&'a [u8]) -> Result<Ordering>,
 ) -> Result<ListCursor> {
-    let Some((chunk, _)) = chunk_of(mem, root, 0)? else { return Ok(ListCursor::FIRST) };
-    let spot = seek_in(mem, chunk, 0, &mut compare)?;
-    if spot.sought.place < chunk.sum.count || chunk.sum.count == len(mem, root)? {
-        Ok(spot)
-    } else {
-        binary_search(mem, root, &mut compare)
+    let Some((_, [pointer], _)) = Sequence::select(mem, root, 0)? else {
+        return Ok(ListCursor::FIRST);
+    };
+    let first = Chunk::peek(mem, pointer)?;
+    let bytes = first.bytes(mem)?;
+    let is_beyond = compare(head(mem, first.item_before(bytes, bytes.len())?.0)?)?.is_lt();
+    match is_beyond && first.sum.count < len(mem, root)? {
+        true => binary_search(mem, root, &mut compare),
+        false => seek_in(mem, Chunk::read(mem, pointer)?, 0, &mut compare),
     }
 }
 

@@ -54,10 +54,17 @@ impl Run {
         Ok(found)
     }
 
-    /// Returns the page where a posting belongs.
-    fn page_of<'a>(self, tree: &Tree<'a>, list: &[u8], number: DocId) -> Result<Option<Page<'a>>> {
+    /// Returns the page where a posting belongs, with its index among the tree's names.
+    fn page_of<'a>(
+        self,
+        tree: &Tree<'a>,
+        list: &[u8],
+        number: DocId,
+    ) -> Result<Option<(u64, Page<'a>)>> {
         let [a, b, c, d] = number.to_be_bytes();
-        self.page(tree, (&self.name(list, &[a, b, c, d, 0]), true))
+        let last = tree.last_named_before(&self.name(list, &[a, b, c, d, 0]))?;
+        let own = last.filter(|(_, (name, _))| name.first_chunk() == Some(&self.prefix()));
+        Ok(own.map(|(index, (name, bytes))| (index, Page { name, bytes })))
     }
 
     /// Returns the run's first pages: enough that a merge step of `bytes` cannot exhaust them, or
@@ -177,8 +184,8 @@ impl Run {
         list: &[u8],
         number: DocId,
     ) -> Result<Option<Block<'a>>> {
-        let (block, _) =
-            self.page_of(tree, list, number)?.unwrap_or_default().find(list, number)?;
+        let (_, page) = self.page_of(tree, list, number)?.unwrap_or_default();
+        let (block, _) = page.find(list, number)?;
         Ok(block.filter(|block| (block.first..=block.last).contains(&number)))
     }
 
@@ -191,7 +198,7 @@ impl Run {
         unpacked: &mut Unpacked,
     ) -> Result<()> {
         let tree = edit.tree()?;
-        let Some(page) = self.page_of(&tree, list, number)? else {
+        let Some((index, page)) = self.page_of(&tree, list, number)? else {
             let Some(positions) = positions else { return Ok(()) };
             let mut writer = PageWriter::new(self);
             writer.push(list, &Block::of_one(number, positions));
@@ -223,7 +230,7 @@ impl Run {
         match new.len() {
             _ if bytes.is_empty() => edit.remove_named(name).map(drop),
             ..SMALL_BYTES if positions.is_none() => self.join(edit, Page { name, bytes }),
-            ..=PAGE_BYTES => edit.put_named(name, bytes).map(drop),
+            ..=PAGE_BYTES => edit.replace_named_at(index, name, bytes),
             _ => self.split(edit, Page { name, bytes }),
         }
     }

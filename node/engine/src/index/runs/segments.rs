@@ -20,6 +20,7 @@
 
 use std::ops::RangeInclusive;
 
+use cairn_protocol::compat::Rule;
 use cairn_store::{Edit, Result, Tree};
 
 use super::block::{Block, Unpacked};
@@ -172,8 +173,13 @@ impl Segments {
     ) -> Result<()> {
         let (own, output, mut unpacked) =
             (self.all[at].run, self.output_of(at), Unpacked::default());
+        let renames_pages = edit.supports(Rule::RenamedPostingPages);
         let merged = output.map(|run| run.last(&edit.tree()?)).transpose()?.flatten();
-        for &(list, positions) in words {
+        // A page that loses its first list is rewritten under a new name. In descending order,
+        // removals cause that once, instead of once for each term.
+        let goes_first = |word: &&PostingUpdate<'_>| word.1.is_none() && renames_pages;
+        let later = words.iter().filter(|word| !goes_first(word));
+        for &(list, positions) in words.iter().rev().filter(goes_first).chain(later) {
             let is_merged = merged.as_ref().is_some_and(|last| (list, number) <= (&last.0, last.1));
             let run = output.filter(|_| is_merged).unwrap_or(own);
             run.set(edit, (list, number), positions, &mut unpacked)?;
