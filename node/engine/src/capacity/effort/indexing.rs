@@ -18,6 +18,23 @@ const UNSEEN_BYTES: u64 = 64 << 10;
 const REMOVAL_FACTOR: u64 = 6;
 
 impl Engine {
+    /// Returns the size of the indexed texts that a write adds or may remove.
+    pub(super) fn reindexed_bytes(&self, op: &OpRef<'_>) -> u64 {
+        let (spec, argv, db) = (op.command.spec(), op.argv(), Db(op.db));
+        if !spec.is_write() || !self.has_derived() {
+            return 0;
+        }
+        let fields =
+            (spec.categories.contains(Categories::HASH) && !op.has_staged()).then_some(argv);
+        let changes_text = |name: &&[u8]| {
+            let indexes = self.derived.of(&self.store.view(), db, name);
+            indexes.iter().any(|index| index.tokenized_bytes(1, fields) > 0)
+        };
+        let names = keys_of(spec, argv).filter_map(|at| argv.get(at)).filter(changes_text);
+        let old_bytes = names.map(|name| self.content_bytes(db, name)).reduce(u64::saturating_add);
+        old_bytes.map_or(0, |bytes| bytes.saturating_add(argv.total_bytes() as u64))
+    }
+
     /// Returns an upper estimate of the document bytes that indexes read for a write. Stops
     /// counting at `enough_bytes`.
     pub fn index_maintenance_cost(&self, op: &OpRef<'_>, enough_bytes: u64) -> u64 {

@@ -123,12 +123,17 @@ impl Engine {
             // collection elements.
             _ if spec.id == BitOp || spec.space == Space::Copy => self.extra_effort(op) / 4,
             (Effort::Keys, Space::Computed) => self.extra_effort(op),
+            (Effort::Paths, _) if spec.is_write() && !json_paths::are_single(op) => {
+                self.bytes_of_keys(op)
+            }
             (Effort::Keys | Effort::Paths | Effort::Bits | Effort::Offset | Effort::Expired, _) => {
                 0
             }
             _ => self.extra_effort(op),
         };
-        inspect_or_default(op, beyond).saturating_add(argv.len() as u64 * ELEMENT_COST_BYTES / 2)
+        let indexing = || self.reindexed_bytes(op).saturating_mul(INDEXING_FACTOR / 4);
+        inspect_or_default(op, || beyond().max(indexing()))
+            .saturating_add(argv.len() as u64 * ELEMENT_COST_BYTES / 2)
     }
 
     /// Returns a rough upper estimate of the stored bytes that one command traverses.
@@ -167,6 +172,7 @@ impl Engine {
             }
             _ => 0,
         };
+        let indexed = if is_indexed { indexed.max(self.reindexed_bytes(op)) } else { indexed };
         own.saturating_add(self.extra_effort(op))
             .saturating_add(indexed.saturating_mul(INDEXING_FACTOR))
     }
@@ -407,6 +413,21 @@ mod tests {
         let argv = [&b"SET"[..], b"k", b""];
         encode_op_staged(&mut set, CommandId::Set, 0, Argv::from(&argv), &[(2, 7)]);
         assert!(fixture.engine.effort(&OpRef::decode(&set).expect("as encoded")) > 200_000);
+    }
+
+    #[test]
+    fn removing_a_large_indexed_text_is_slow() {
+        let mut fixture = TestEngine::new();
+        run(&mut fixture, "FT.CREATE docs PREFIX 1 doc: SCHEMA text TEXT views NUMERIC");
+        for key in ["doc:1", "other"] {
+            run(&mut fixture, &format!("HSET {key} text {}", "word,".repeat(20_000)));
+        }
+        for command in ["HSET doc:1 text short", "HDEL doc:1 text", "DEL doc:1"] {
+            assert!(effort(&fixture, command) > 1_000_000, "{command}");
+        }
+        for command in ["HINCRBY doc:1 views 1", "HSET other text short", "DEL other"] {
+            assert!(effort(&fixture, command) < 10_000, "{command}");
+        }
     }
 
     #[test]

@@ -158,7 +158,8 @@ fn choose_apply_mode(
         return (true, false);
     }
     let is_quick = match own {
-        Some(own) => !own.may_take_long,
+        // Under an index, a small write can remove a large text.
+        Some(own) => !own.may_take_long && !replica.pool.engine.read().has_derived(),
         None => {
             replica.is_standalone()
                 || capacity::is_quick(&replica.pool.engine.read(), operations, bytes)
