@@ -160,9 +160,10 @@ pub fn review(replicas: &[Arc<Replica>], resources: Resources) {
     let row_caches = pools.iter().filter(|(mem, _)| mem.row_cache.is_wanted()).count().max(1);
     let row_cache_bytes = cache_bytes.unwrap_or(0) / 100 * ROW_CACHE_PERCENT / row_caches as u64;
     let free_ram_bytes = cache_bytes.and_then(|_| host::free_memory_bytes());
+    let is_roomy = resources.is_roomy(&usages);
     for (replica, (mem, _)) in replicas.iter().zip(pools) {
         mem.row_cache.review(row_cache_bytes, free_ram_bytes.unwrap_or(u64::MAX));
-        mem.set_roomy(resources.is_roomy(&usages));
+        mem.set_roomy(is_roomy);
         replica.paging.cache_bytes.store(cache_bytes.unwrap_or(0), Ordering::Relaxed);
         mem.set_spare_eighths(spare_eighths);
         replica.paging.hot_keys.resize(cache_bytes.unwrap_or(0) / replicas.len() as u64);
