@@ -61,7 +61,8 @@ class Checkpoints:
 
     def encoder(self, serde: SerializerProtocol, thread: Thread) -> Encoder:
         """Return an encoder for one write to a thread."""
-        return Encoder(self.serde_of(serde, thread), compress=self._compress)
+        stored = self.memory.of(thread.identity).messages
+        return Encoder(self.serde_of(serde, thread), stored, compress=self._compress)
 
     def thread(self, thread_id: str) -> Thread:
         return Thread(self.prefix, str(thread_id), self._database)
@@ -109,7 +110,7 @@ class Checkpoints:
             values |= by_version(stored.namespace, versions, stored.record.values)
             tuples.append(loaded)
         if found:
-            self.memory.learn(thread.identity, blobs, values)
+            self.memory.learn(thread.identity, blobs=blobs, values=values)
         return tuples
 
 

@@ -46,12 +46,12 @@ class Steady(SerializerProtocol):
     """A serializer that reuses cached ciphertexts for equal values within a thread."""
 
     def __init__(self, serde: EncryptedSerializer, known: Ciphertexts, thread: str) -> None:
-        self._serde = serde
+        self._serde, self.plain = serde, serde.serde
         self._known = known
         self._thread = hashlib.blake2b(thread.encode(), digest_size=16).digest()
 
     def dumps_typed(self, obj: Any) -> Typed:
-        plain = self._serde.serde.dumps_typed(obj)
+        plain = self.plain.dumps_typed(obj)
         digest = self._digest(plain)
         if (known := self._known.get(digest)) is not None:
             return known
@@ -66,7 +66,7 @@ class Steady(SerializerProtocol):
             return self._serde.loads_typed(data)
         plain = kind, self._serde.cipher.decrypt(cipher, data[1])
         self._known.remember(self._digest(plain), data)
-        return self._serde.serde.loads_typed(plain)
+        return self.plain.loads_typed(plain)
 
     def _digest(self, plain: Typed) -> bytes:
         text = self._thread + plain[0].encode() + b"\0" + plain[1]

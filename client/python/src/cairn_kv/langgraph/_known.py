@@ -1,4 +1,4 @@
-"""A client-side cache of each thread's stored blobs, to avoid resending them.
+"""A client-side cache of each thread's stored blobs, to avoid encoding and sending them again.
 
 The cache may be stale: the server verifies that the blobs omitted from a write exist. If any is
 missing, as after pruning or a restore, the client invalidates the thread and sends everything.
@@ -20,14 +20,16 @@ Version = tuple[str, str, str | int | float]
 
 
 class Known:
-    """The blobs and channel versions known to be stored for one thread."""
+    """The blobs, messages and channel versions known to be stored for one thread."""
 
     def __init__(self) -> None:
         self.blobs: set[bytes] = set()
+        # Digests by fingerprint.
+        self.messages: dict[bytes, bytes] = {}
         self.values: dict[Version, Description | None] = {}
 
     def __len__(self) -> int:
-        return len(self.blobs) + len(self.values)
+        return len(self.blobs) + len(self.messages) + len(self.values)
 
 
 class Memory:
@@ -42,13 +44,19 @@ class Memory:
         return self._threads.get(identity) or Known()
 
     def learn(
-        self, identity: str, blobs: Iterable[bytes], values: Mapping[Version, Description | None]
+        self,
+        identity: str,
+        *,
+        blobs: Iterable[bytes] = (),
+        messages: Mapping[bytes, bytes] = {},
+        values: Mapping[Version, Description | None] = {},
     ) -> None:
-        """Cache the blobs and versions that were just read or written."""
+        """Cache what was just read or written."""
         with self._lock:
             known = self._threads.pop(identity, None) or Known()
             self._size -= len(known)
             known.blobs.update(blobs)
+            known.messages.update(messages)
             known.values.update(values)
             self._threads[identity] = known
             self._size += len(known)

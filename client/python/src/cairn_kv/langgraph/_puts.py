@@ -111,7 +111,7 @@ class _Put:
         done = yield from _write(self.checkpoints, thread, changes)
         if done:
             self.checkpoints.memory.learn(
-                thread.identity, (), by_version(namespace, versions, described)
+                thread.identity, values=by_version(namespace, versions, described)
             )
         return done
 
@@ -190,7 +190,7 @@ def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[
     if status == b"missing":
         checkpoints.memory.forget(thread.identity)
     if status == b"done":
-        checkpoints.memory.learn(thread.identity, encoder.blobs, {})
+        checkpoints.memory.learn(thread.identity, blobs=encoder.blobs, messages=encoder.messages)
     return bool(status == b"done")
 
 

@@ -22,11 +22,14 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from langchain_core.messages import BaseMessage
 from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import _DeltaSnapshot, _TranscriptRef
 
 from . import _compression as compression
+from ._encrypted import Steady
+from ._fingerprints import state_of
 
 # A msgpack-serializable list whose first element is a type tag.
 Description = list[Any]
@@ -40,14 +43,28 @@ _DICT_KEYS = 16
 
 
 class Encoder:
-    """Encodes values as descriptions and collects the referenced blobs."""
+    """Encodes values as descriptions and collects the referenced blobs.
 
-    def __init__(self, serde: SerializerProtocol, *, compress: bool = False) -> None:
-        self._serde = serde
+    `stored` maps the fingerprints of messages to their digests. Their blobs are not collected.
+    """
+
+    def __init__(
+        self, serde: SerializerProtocol, stored: Mapping[bytes, bytes], *, compress: bool = False
+    ) -> None:
+        self._serde, self._stored = serde, stored
         self._has_custom_serde = type(serde) is not JsonPlusSerializer
+        # Another serializer's output may depend on more than the message.
+        plain = serde.plain if isinstance(serde, Steady) else serde
+        self._uses_fingerprints = type(plain) is JsonPlusSerializer
+        # Personalized, because copies of a saver share their caches but not their serializers.
+        self._hasher = hashlib.blake2b(
+            digest_size=_DIGEST_BYTES, person=b"" if plain is serde else b"encrypted"
+        )
         self._compress = compress
         self._compressible: set[bytes] = set()
         self.blobs: dict[bytes, bytes] = {}
+        # Additions to `stored`, valid once `blobs` are stored.
+        self.messages: dict[bytes, bytes] = {}
 
     def stored_form(self, name: bytes) -> bytes:
         """Return one of `blobs` as it is sent to the server."""
@@ -87,16 +104,32 @@ class Encoder:
         # Numeric lists are assumed to be vectors, which are not appended to.
         if type(value) is not list or not value or isinstance(value[0], int | float | None):
             return self.whole(value)
-        payloads = [self._payload(item) for item in value]
-        # For small elements, digests would take as much space as the data.
-        if sum(map(len, payloads)) < _SMALL_BYTES * len(payloads):
-            return self.whole(value)
-        digests = [self._add(VALUE, payload) for payload in payloads]
+        if self._uses_fingerprints and isinstance(value[0], BaseMessage):
+            digests = [self._message(item) for item in value]
+        else:
+            payloads = [self._payload(item) for item in value]
+            # For small elements, digests would take as much space as the data.
+            if sum(map(len, payloads)) < _SMALL_BYTES * len(payloads):
+                return self.whole(value)
+            digests = [self._add(VALUE, payload) for payload in payloads]
         chunks = [
             self._add(NAMES, b"".join(digests[start:end])) for start, end in _chunks(len(value))
         ]
         tail = digests[len(value) // _CHUNK * _CHUNK :]
         return [_LIST, len(value), b"".join(chunks + tail)]
+
+    def _message(self, message: Any) -> bytes:
+        """Return a message's digest. Serialize it unless it is stored."""
+        if (state := state_of(message)) is None:
+            return self._add(VALUE, self._payload(message))
+        hasher = self._hasher.copy()
+        hasher.update(state)
+        if (digest := self._stored.get(fingerprint := hasher.digest())) is None:
+            digest = self._add(VALUE, self._payload(message))
+            # The next step runs during a put, and may have edited the message.
+            if state_of(message) == state:
+                self.messages[fingerprint] = digest
+        return digest
 
     def _payload(self, value: Any) -> bytes:
         kind, data = self._serde.dumps_typed(value)
