@@ -57,6 +57,16 @@ def test_a_branch_is_merged_or_its_conflicts_are_named(memory: cairn_kv.Client) 
     assert (memory.describe()["schedule_keep"], memory.describe()["branches"]) == (24, [])
 
 
+def test_keys_are_deleted_by_prefix(memory: cairn_kv.Client) -> None:
+    memory.mset({f"é*{n}": n for n in range(2500)} | {"éa": 1, b"\xff1": 1})
+    with memory.branch() as branch:
+        assert [memory.delete_prefix(one) for one in ("é*", "é*", b"\xff")] == [2500, 0, 1]
+        assert branch.dbsize() == 2502
+    with pytest.raises(redis.ResponseError, match="FLUSHDB"):
+        memory.delete_prefix("")
+    assert (memory.dbsize(), memory.exists("éa")) == (1, 1)
+
+
 def test_a_database_goes_back_and_says_what_differs(memory: cairn_kv.Client) -> None:
     memory.mset({f"key:{n}": n for n in range(3000)})
     memory.snapshot("before")

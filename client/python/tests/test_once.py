@@ -252,6 +252,15 @@ async def test_commands_without_a_receipt_are_sent_once(cairn: Any, proxy: Lossy
             await done(send("list", 1))
 
 
+async def test_a_deletion_by_prefix_never_returns_a_retrys_count(cairn: Any, proxy: Lossy) -> None:
+    await done(cairn.mset({"a:1": 1, "a:2": 2, "b:1": 1}))
+    assert await done(cairn.delete_prefix("a:")) == 2
+    proxy.plan(b"DELPREFIX", LOSE_REPLY)
+    with pytest.raises(OutcomeUnknownError):
+        await done(cairn.delete_prefix("b:"))
+    assert (len(proxy.seen), await done(cairn.dbsize())) == (1, 0)
+
+
 async def test_a_multi_by_hand_works(cairn: Any, proxy: Lossy) -> None:
     for line in ("MULTI", "INCR n"):
         await done(cairn.execute_command(line))

@@ -143,6 +143,14 @@ class _Operations:
             if cursor == b"0":
                 return found
 
+    def delete_prefix(self, prefix: str | bytes) -> Steps[int]:
+        """Delete the keys that start with `prefix`, which is not a pattern. Return their number.
+
+        This scans the database and is not atomic. After `socket_timeout`, it raises
+        `OutcomeUnknownError` while the server continues.
+        """
+        return int((yield Call("CAIRN.DELPREFIX", prefix)))
+
     def forget(self) -> Steps[None]:
         """Delete the database, its snapshots and, unless it is itself a branch, its branches."""
         yield _call("FORGET")
@@ -183,6 +191,7 @@ class Databases(_Selected, redis.Redis):
     merge = blocking(_Operations.merge)
     changes = blocking(_Operations.changes)
     diff = blocking(_Operations.diff)
+    delete_prefix = blocking(_Operations.delete_prefix)
     forget = blocking(_Operations.forget)
     set_rules = blocking(_Operations.set_rules)
     schedule_snapshots = blocking(_Operations.schedule_snapshots)
@@ -221,6 +230,7 @@ class AsyncDatabases(_Selected, redis.asyncio.Redis):  # type: ignore[misc]
     merge = awaited(_Operations.merge)
     changes = awaited(_Operations.changes)
     diff = awaited(_Operations.diff)
+    delete_prefix = awaited(_Operations.delete_prefix)
     forget = awaited(_Operations.forget)
     set_rules = awaited(_Operations.set_rules)
     schedule_snapshots = awaited(_Operations.schedule_snapshots)
