@@ -29,7 +29,7 @@ from langgraph.checkpoint.serde.types import _DeltaSnapshot, _TranscriptRef
 
 from . import _compression as compression
 from ._encrypted import Steady
-from ._fingerprints import state_of
+from ._fingerprints import fingerprint
 
 # A msgpack-serializable list whose first element is a type tag.
 Description = list[Any]
@@ -56,10 +56,7 @@ class Encoder:
         # Another serializer's output may depend on more than the message.
         plain = serde.plain if isinstance(serde, Steady) else serde
         self._uses_fingerprints = type(plain) is JsonPlusSerializer
-        # Personalized, because copies of a saver share their caches but not their serializers.
-        self._hasher = hashlib.blake2b(
-            digest_size=_DIGEST_BYTES, person=b"" if plain is serde else b"encrypted"
-        )
+        self._is_encrypted = plain is not serde
         self._compress = compress
         self._compressible: set[bytes] = set()
         self.blobs: dict[bytes, bytes] = {}
@@ -120,15 +117,12 @@ class Encoder:
 
     def _message(self, message: Any) -> bytes:
         """Return a message's digest. Serialize it unless it is stored."""
-        if (state := state_of(message)) is None:
-            return self._add(VALUE, self._payload(message))
-        hasher = self._hasher.copy()
-        hasher.update(state)
-        if (digest := self._stored.get(fingerprint := hasher.digest())) is None:
+        key = fingerprint(message, self._is_encrypted)
+        if key is None or (digest := self._stored.get(key)) is None:
             digest = self._add(VALUE, self._payload(message))
             # The next step runs during a put, and may have edited the message.
-            if state_of(message) == state:
-                self.messages[fingerprint] = digest
+            if key is not None and key == fingerprint(message, self._is_encrypted):
+                self.messages[key] = digest
         return digest
 
     def _payload(self, value: Any) -> bytes:
