@@ -43,6 +43,8 @@ _OF_NODE_NAMES = """
     CAIRN.SEAL CAIRN.STAT CAIRN.TENANT CAIRN.WRITE CAIRN.DB|DEFAULT CAIRN.DELPREFIX SENTINEL
 """
 _OF_NODE = frozenset(_OF_NODE_NAMES.split())
+# The commands whose subcommands differ in these lists.
+_CONTAINERS = frozenset(name.partition("|")[0] for name in _HARMLESS | _OF_NODE if "|" in name)
 _BLOCKING = ("BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BZMPOP", "BZPOP", "WAIT")
 # Commands that can wait for a whole cluster, or have their own way of receiving.
 _SLOW = ("CAIRN.", "FLUSH", "FT.", "SWAPDB")
@@ -60,10 +62,11 @@ class Command:
     def __init__(self, words: Words) -> None:
         # redis-py sometimes passes command and subcommand as one argument.
         self.words = inner = (*words[0].split(), *words[1:])
-        if _name(inner, 0) == "CAIRN.IN":
+        if (name := _name(inner, 0)) == "CAIRN.IN":
             inner = inner[4 if _name(inner, 2) == "AT" else 2 :]
-        self.name = name = _name(inner, 0)
-        names = (name, f"{name}|{_name(inner, 1)}")
+            name = _name(inner, 0)
+        self.name = name
+        names = (name, f"{name}|{_name(inner, 1)}") if name in _CONTAINERS else (name,)
         self.is_harmless = isinstance(words[0], Idempotent) or not _HARMLESS.isdisjoint(names)
         self.is_of_node = not _OF_NODE.isdisjoint(names)
         self.blocks = name.startswith(_BLOCKING) or (
@@ -87,9 +90,18 @@ class Batch:
     def __init__(self, commands: Sequence[Words]) -> None:
         self.commands = each = list(map(Command, commands))
         self.is_transaction = len(each) > 1 and (each[0].name, each[-1].name) == ("MULTI", "EXEC")
-        self._body = each[1:-1] if self.is_transaction else each
-        self._writes = [place for place, one in enumerate(self._body) if not one.is_harmless]
-        self.is_harmless = not self._writes
+        self.is_harmless = self._can_deduplicate = True
+        # Positions in the body: of the commands that shards execute, and how many of them lead up
+        # to the last write. One pass finds all, since every call pays for it.
+        self._places: list[int] = []
+        self._prefixed = 0
+        for place, one in enumerate(each[1:-1] if self.is_transaction else each):
+            if not one.is_of_node:
+                self._places.append(place)
+            if not one.is_harmless:
+                self.is_harmless, self._prefixed = False, len(self._places)
+            if one.blocks or (one.is_of_node and not one.is_harmless):
+                self._can_deduplicate = False
 
     @property
     def is_refused_whole(self) -> bool:
@@ -101,16 +113,14 @@ class Batch:
 
     def places_of_prefix(self) -> list[int]:
         """Return the indexes to prefix with CAIRN.ONCE; none if a retry would still be unsafe."""
-        if self.is_harmless or any(
-            one.blocks or (one.is_of_node and not one.is_harmless) for one in self._body
-        ):
+        if self.is_harmless or not self._can_deduplicate:
             return []
         if self.is_transaction:
             return [len(self.commands) - 1]
         if len(self.commands) > _PIPELINE_COMMANDS_MAX:
             return []
         # A retried read would see the batch's later writes, so it is deduplicated too.
-        return [place for place in range(self._writes[-1] + 1) if not self._body[place].is_of_node]
+        return self._places[: self._prefixed]
 
 
 def _name(words: Words, place: int) -> str:

@@ -18,7 +18,7 @@ import redis.asyncio
 from redis.exceptions import ClusterDownError
 
 from . import _gathers
-from ._commands import Batch
+from ._commands import Batch, Words
 from ._hosts import Hosts
 from ._repeats import CONNECTION_ERRORS, REFUSALS, RefusedError, Request, Session
 
@@ -323,8 +323,7 @@ class _Asyncio(_Failover):
             try:
                 if call.request and not call.reply.done():
                     [words] = call.request.sending(call.batch)
-                    bulks = map(_gathers.bulk, map(self.encoder.encode, words))
-                    packed.append(b"*%d\r\n%b" % (len(words), b"".join(bulks)))
+                    packed.append(_pack(words, self.encoder))
                     sent.append(call)
             except Exception as error:
                 call.fail(error)
@@ -341,9 +340,9 @@ class _Asyncio(_Failover):
             if not call.reply.done():
                 call.reply.set_result(reply)
 
-    async def _receive_rows(self) -> Any:
+    async def _receive_rows(self, receiver: _gathers.Receiver) -> Any:
         try:
-            return self._receiver and await self._receiver.receive(self.socket_timeout)
+            return await receiver.receive(self.socket_timeout)
         except BaseException:
             await self.disconnect(nowait=True)
             raise
@@ -353,7 +352,8 @@ class _Asyncio(_Failover):
         if options.get("push_request") and self._is_left:
             await self.connect()
         try:
-            reply = await self._receive_rows() or await super().read_response(*args, **options)
+            rows = self._receiver and await self._receive_rows(self._receiver)
+            reply = rows or await super().read_response(*args, **options)
         except redis.ResponseError as error:
             self._record_reply(error)
             raise
@@ -373,6 +373,18 @@ class _Asyncio(_Failover):
 
         with Request(self._session) as request, _Serving(self, request):
             return await self._retry.call_with_retry(do, guard, *more, **options)
+
+
+def _pack(words: Words, encoder: Any) -> bytes:
+    """Encode a command. Only the rarer types take the way through redis-py's slow encoder."""
+    parts = [b"*%d\r\n" % len(words)]
+    for word in words:
+        if type(word) is str:
+            word = word.encode(encoder.encoding, encoder.encoding_errors)
+        elif type(word) is not bytes:
+            word = encoder.encode(word)
+        parts.append(b"$%d\r\n%b\r\n" % (len(word), word))
+    return b"".join(parts)
 
 
 # Maps each redis-py connection class to its failover subclass.
