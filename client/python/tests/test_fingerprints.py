@@ -111,10 +111,10 @@ def test_pruned_messages_are_sent_again(saver: CairnSaver, length: int) -> None:
 def test_a_copy_that_encrypts_reuses_no_plaintext(
     client: redis.Redis, prefix: str, serde: Any
 ) -> None:
-    plain = CairnSaver(client, prefix=prefix)
-    first = _put(plain, THREAD, "1", messages=[HumanMessage("a secret")])
+    plain, messages = CairnSaver(client, prefix=prefix), [HumanMessage("a secret")]
+    first = _put(plain, THREAD, "1", messages=messages)
     (saver := copy.copy(plain)).serde = serde
-    _put(saver, first, "2", messages=[HumanMessage("a secret")])
+    _put(saver, first, "2", messages=messages)
     saver.prune(["t"])
-    assert _latest(saver) == [HumanMessage("a secret")]
+    assert _latest(saver) == messages
     assert b"a secret" not in b"".join(client.hvals(f"{prefix}:thread:{{t}}"))
