@@ -32,7 +32,7 @@ impl Engine {
         };
         let names = keys_of(spec, argv).filter_map(|at| argv.get(at)).filter(changes_text);
         let old_bytes = names.map(|name| self.content_bytes(db, name)).reduce(u64::saturating_add);
-        old_bytes.map_or(0, |bytes| bytes.saturating_add(argv.total_bytes() as u64))
+        old_bytes.map_or(0, |bytes| bytes + argv.total_bytes() as u64 + self.staged_bytes(op))
     }
 
     /// Returns an upper estimate of the document bytes that indexes read for a write. Stops

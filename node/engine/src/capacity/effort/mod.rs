@@ -124,7 +124,8 @@ impl Engine {
             _ if spec.id == BitOp || spec.space == Space::Copy => self.extra_effort(op) / 4,
             (Effort::Keys, Space::Computed) => self.extra_effort(op),
             (Effort::Paths, _) if spec.is_write() && !json_paths::are_single(op) => {
-                self.bytes_of_keys(op)
+                // A match can be as small as two bytes.
+                self.bytes_of_keys(op) * 4
             }
             (Effort::Keys | Effort::Paths | Effort::Bits | Effort::Offset | Effort::Expired, _) => {
                 0
