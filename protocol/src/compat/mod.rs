@@ -124,6 +124,8 @@ pub enum Rule {
     FullStreamState,
     /// Keys can belong to [groups](crate::slot_map::KeyGroups), which have their own units.
     KeyGroups,
+    /// The database table indexes a tenant's members, which an older build would not maintain.
+    MemberIndex,
     /// The winner of a merge conflict supplies all keys of a LangGraph thread, item or file.
     MergeUnits,
     /// A page of postings is renamed when it loses its first list, so that no deleted term stays.
@@ -188,6 +190,7 @@ impl Rule {
             Rule::AtomicDefinitions
             | Rule::DatabasePolicies
             | Rule::ExemptSettings
+            | Rule::MemberIndex
             | Rule::MergeUnits
             | Rule::ProtectedFamilies
             | Rule::RenamedPostingPages

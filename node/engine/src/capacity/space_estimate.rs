@@ -14,7 +14,7 @@ use cairn_protocol::command::{AnsweredBy, CommandId, Flags, databases};
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::op::{OpRef, Ops, operations};
 use cairn_protocol::transaction::Step;
-use cairn_store::databases::{PATH_BYTES, RELATIVE_BYTES};
+use cairn_store::databases::{INDEXED_BYTES, PATH_BYTES, RELATIVE_BYTES};
 use cairn_store::{Db, Demand, SpaceReserve, Store, Trees};
 
 use crate::base::failure::inspect_or_default;
@@ -189,6 +189,9 @@ impl Estimate {
                 self.write(engine, op, 1);
                 let changed = relatives.min(tenant_databases::SWEEP_CHANGES_MAX as u64);
                 add(&mut self.copied_bytes, changed * KEY_PATH_BYTES);
+                if !engine.store.view().is_indexed(Db(op.db)).unwrap_or(true) {
+                    add(&mut self.copied_bytes, relatives * INDEXED_BYTES);
+                }
             }
             All | Database => self.own = self.own.and(Store::demand_of_drop()),
             Family => self.family(engine, op),

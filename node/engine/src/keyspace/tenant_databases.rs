@@ -24,7 +24,9 @@ pub(crate) fn is_vacant(info: &DbInfo) -> bool {
 
 /// Returns a tenant's snapshots, branches and merge bases.
 pub(crate) fn history(view: &View<'_>, tenant: Db) -> Result<Vec<(Db, DbInfo)>, StoreError> {
-    view.members_where(tenant, |db, view| Ok(view.role(db)? != Some(Role::Plain)))
+    let mut members = view.members_without_indexed_names(tenant)?;
+    members.retain(|(_, info)| info.role != Role::Plain);
+    Ok(members)
 }
 
 /// Returns the owners of a tenant's snapshots and branches.

@@ -35,7 +35,7 @@ pub(crate) struct TenantTracker {
     pub(crate) evictable: BTreeSet<(u64, Db)>,
 }
 
-/// A tenant's total bytes, keys and keys with a TTL.
+/// A tenant's total bytes, and its keys and keys with a TTL outside the indexed named databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TenantSize {
     pub(crate) bytes: u64,

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use super::statistics::DatabaseShape;
 use super::{Checker, TreeOwner};
 use crate::Role;
-use crate::databases::{DueTree, PendingWorkTree, StateTree, state_len, table_key};
+use crate::databases::{
+    DueTree, MemberTree, PendingWorkTree, StateTree, state_len, table_key, table_len,
+};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, expect, head};
 use crate::keyspace::{Db, trees_of_row, word_of};
@@ -17,6 +19,10 @@ use crate::layout::pool::{OFFSET_MASK, btree, dropped, kind, root, state, table}
 struct Sums {
     totals: [u64; 6],
     due: u64,
+    named_totals: [u64; 2],
+    /// The entries that the index of members must have, and how many of them it lacks.
+    indexed: u64,
+    unindexed: u64,
     /// Per fork: the number of children not yet visited, and the XOR of their table keys.
     children: BTreeMap<u64, (u64, u64)>,
     /// Per family: the number of snapshots and branches not yet visited, and their bytes.
@@ -30,13 +36,15 @@ impl Checker<'_> {
             return Ok(());
         }
         expect(&mem, at, kind::TABLE, "the table of databases")?;
-        self.reach(at, table::LEN)?;
+        self.reach(at, table_len(&mem, at)?)?;
+        let members = self.store.view().table_word(table::MEMBERS)?;
         let trees = [table::BLOCKS, table::DUE, table::UNSETTLED].map(|word| self.word(at, word));
         let [blocks, due, unsettled] = trees;
         let (blocks, reach) = (blocks?, &mut |node| self.reach(node, btree::NODE_LEN));
         StateTree::check(&mem, blocks, reach)?;
         let due = DueTree::check(&mem, due?, reach)?;
         PendingWorkTree::check(&mem, unsettled?, reach)?;
+        let indexed = MemberTree::check(&mem, members, reach)?;
         let mut sums = Sums::default();
         StateTree::visit(&mem, blocks, &[0], &mut |&[place], &[state]| {
             self.try_part(|walk| walk.state(place, state, &mut sums));
@@ -45,6 +53,8 @@ impl Checker<'_> {
         self.report.shape.totals = self.store.view().totals();
         for (is_mismatch, what) in [
             (sums.totals != self.report.shape.totals.to_words(), "sums"),
+            (sums.named_totals != self.store.view().named_totals(), "sums of named databases"),
+            (sums.indexed != indexed || sums.unindexed > 0, "index entries"),
             (sums.due != due, "due times"),
             (sums.children.values().any(|left| *left != (0, 0)), "fork children"),
             (sums.relatives.values().any(|left| *left != (0, 0)), "family members"),
@@ -102,6 +112,16 @@ impl Checker<'_> {
         let tally = view.db_totals(db)?;
         for (sum, more) in sums.totals.iter_mut().zip(tally.to_words()) {
             *sum = sum.wrapping_add(more);
+        }
+        if view.is_named(db)? && view.is_indexed(db)? {
+            let [keys, expires] = sums.named_totals;
+            sums.named_totals =
+                [keys.wrapping_add(tally.keys), expires.wrapping_add(tally.expires)];
+        }
+        for entry in view.index_entries(db)? {
+            let found = MemberTree::get(view.mem, view.table_word(table::MEMBERS)?, &entry)?;
+            sums.indexed += 1;
+            sums.unindexed += u64::from(found.is_none());
         }
         if db.member() > 0 {
             let (count, bytes) = sums.relatives.entry(db.family()).or_default();

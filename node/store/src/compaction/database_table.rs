@@ -8,14 +8,14 @@ use crate::layout::pool::{root, table};
 use crate::pool::Store;
 
 /// The table's trees, in the order that a pass visits them.
-pub(super) const TREES: [usize; 3] = [table::BLOCKS, table::DUE, table::UNSETTLED];
+pub(super) const TREES: [usize; 4] = [table::BLOCKS, table::DUE, table::UNSETTLED, table::MEMBERS];
 
 impl Store {
     /// Compacts one leaf of the tree at table word `word`. Returns the next leaf's rank.
     pub(super) fn compact_table(&mut self, word: usize, rank: u64) -> Result<Option<u64>> {
         let next = match word {
             table::BLOCKS => self.compact_table_leaf::<1, 1>(word, rank)?,
-            table::DUE => return self.compact_table_leaf::<2, 0>(word, rank),
+            table::DUE | table::MEMBERS => return self.compact_table_leaf::<2, 0>(word, rank),
             _ => return self.compact_table_leaf::<1, 0>(word, rank),
         };
         for rank in rank..next.unwrap_or(0) {

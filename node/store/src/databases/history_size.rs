@@ -34,7 +34,10 @@ impl View<'_> {
     /// # Errors
     /// [`StoreError::Corrupt`].
     pub fn measure_history(&self, db: Db, blocks_max: u64) -> Result<Option<HistorySize>> {
-        let mut scale = HistoryCounter { view: *self, blocks_left: blocks_max, bytes: 0 };
+        let Some(blocks_left) = blocks_max.checked_sub(self.relatives(db)?.0) else {
+            return Ok(None);
+        };
+        let mut scale = HistoryCounter { view: *self, blocks_left, bytes: 0 };
         let mut members = self.family(db)?;
         members.sort_by_key(|(_, facts)| facts.role.is_frozen());
         // For each fork, the number of its children through which this walk has reached it.

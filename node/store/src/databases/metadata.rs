@@ -2,7 +2,9 @@
 
 use cairn_protocol::database::MEMBERS;
 
-use super::{DATABASE_FLAG, DueTree, StateTree, cursor_of, fixed_len, state_len, table_key};
+use super::{
+    DATABASE_FLAG, DueTree, StateTree, cursor_of, fixed_len, state_len, table_key, table_len,
+};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, head};
 use crate::keyspace::{Db, View};
@@ -184,15 +186,16 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Reads a word of the database table, or returns 0 if there is no table.
+    /// Reads a word of the database table, or returns 0 if there is no table or it ends earlier.
     pub(crate) fn table_word(&self, word: usize) -> Result<u64> {
         let at = self.table_pointer() & OFFSET_MASK;
         if at == 0 {
             return Ok(0);
         }
         self.mem.verify(self.root, root::LEN)?;
-        self.mem.verify(at, table::LEN)?;
-        self.mem.word(Cell::new(at, word).at)
+        let len = table_len(self.mem, at)?;
+        self.mem.verify(at, len)?;
+        if word * 8 < len { self.mem.word(Cell::new(at, word).at) } else { Ok(0) }
     }
 
     /// Cheaply checks whether a database may have a root block, without a table lookup. False for
@@ -458,7 +461,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     /// As [`View::shared_upto`]; any error from `filter`.
-    pub fn members_where(
+    pub(super) fn members_where(
         &self,
         db: Db,
         filter: impl Fn(Db, &View<'a>) -> Result<bool>,

@@ -12,11 +12,13 @@
 //! | `forks` | shares blocks between databases and frees unreferenced ones |
 //! | `tenants` | maintains the counters in tenants' root blocks |
 //! | `named` | finds a tenant's named databases, and their snapshots and branches |
+//! | `member_index` | indexes a tenant's databases by name, owner and size |
 //! | `history_size` | measures the blocks retained only by a family's snapshots and branches |
 //! | `relatives` | finds the databases that share the most blocks |
 
 mod forks;
 mod history_size;
+mod member_index;
 mod metadata;
 mod named;
 mod relatives;
@@ -44,10 +46,15 @@ pub(crate) type StateTree = Btree<1, 1>;
 pub(crate) type DueTree = Btree<2, 0>;
 /// Table keys with pending background work.
 pub(crate) type PendingWorkTree = Btree<1, 0>;
+/// The [index](member_index) of tenants' members, keyed by (family and group, member).
+pub(crate) type MemberTree = Btree<2, 0>;
 
 /// Maximum metadata bytes that a database change copies: the paths to its own and its family's root
-/// blocks, and its entries in the other two trees.
-pub const PATH_BYTES: u64 = 24 * btree::NODE_LEN as u64;
+/// blocks, and its entries in the other three trees.
+pub const PATH_BYTES: u64 = 40 * btree::NODE_LEN as u64;
+
+/// Maximum size of a member's three index entries, in nodes that are half full.
+pub const INDEXED_BYTES: u64 = 112;
 
 /// Set in a database's table key, so that all forks sort first.
 const DATABASE_FLAG: u64 = 1 << 63;
@@ -75,6 +82,12 @@ fn fixed_len(db: Db) -> usize {
     if db.belongs_to_tenant() { state::TENANT_LEN } else { state::LEN }
 }
 
+/// Returns the length of the table at `at`.
+#[inline]
+pub(crate) fn table_len(mem: &Mem, at: Offset) -> Result<usize> {
+    Ok(if head(mem, at)?.count == 0 { table::SHORT_LEN } else { table::LEN })
+}
+
 /// Verifies the root block or fork at `at` and returns its length.
 #[inline]
 pub(crate) fn state_len(mem: &Mem, at: Offset) -> Result<usize> {
@@ -99,12 +112,16 @@ pub(crate) fn block_children(
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
     match what {
         dropped::TABLE => {
-            mem.verify(at, table::LEN)?;
+            let len = table_len(mem, at)?;
+            mem.verify(at, len)?;
             expect(mem, at, kind::TABLE, "the table of databases")?;
             below.push((word(table::BLOCKS)?, dropped::STATES));
             below.push((word(table::DUE)?, dropped::DUE));
             below.push((word(table::UNSETTLED)?, dropped::UNSETTLED));
-            return Ok(table::LEN);
+            if len == table::LEN {
+                below.push((word(table::MEMBERS)?, dropped::MEMBERS));
+            }
+            return Ok(len);
         }
         dropped::STATE => {
             let len = state_len(mem, at)?;
@@ -120,6 +137,7 @@ pub(crate) fn block_children(
         }
         dropped::STATES => StateTree::children(mem, at, &mut nodes, &mut states)?,
         dropped::DUE => DueTree::children(mem, at, &mut nodes, &mut Vec::new())?,
+        dropped::MEMBERS => MemberTree::children(mem, at, &mut nodes, &mut Vec::new())?,
         _ => PendingWorkTree::children(mem, at, &mut nodes, &mut Vec::new())?,
     }
     below.extend(states.into_iter().map(|[state]| (state, dropped::STATE)));

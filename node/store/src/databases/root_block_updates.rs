@@ -4,6 +4,7 @@
 use super::metadata::role_at;
 use super::{
     DbInfo, DueTree, PendingWorkTree, Role, StateTree, TableSums, fixed_len, state_len, table_key,
+    table_len,
 };
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset};
@@ -107,16 +108,30 @@ impl Store {
         Ok(())
     }
 
-    /// Makes the database table writable, creating it if needed, and returns the cell for its word
-    /// `word`.
+    /// Makes the database table writable, creating or extending it if needed, and returns the cell
+    /// for its word `word`. Extending it invalidates earlier cells.
     pub(crate) fn own_table(&mut self, word: usize) -> Result<Cell> {
         let cell = Cell::new(self.own_root()?, root::TABLE);
         if self.heap.get(cell)? == 0 {
             self.features |= pool::DATABASES;
-            let made = self.heap.make(kind::TABLE, 0, 0, table::LEN)?;
+            let made = self.heap.make(kind::TABLE, 0, 0, table::SHORT_LEN)?;
             self.heap.set(cell, made)?;
         }
-        Ok(Cell::new(self.heap.own_at(cell, table::LEN)?, word))
+        let len = table_len(&self.heap.mem, self.heap.get(cell)? & OFFSET_MASK)?;
+        let at = self.heap.own_at(cell, len)?;
+        Ok(Cell::new(if word * 8 < len { at } else { self.extend_table(cell, at)? }, word))
+    }
+
+    /// Replaces the short table, which is writable and to which `cell` points, with a full one.
+    #[cold]
+    fn extend_table(&mut self, cell: Cell, short: Offset) -> Result<Offset> {
+        let more = (table::LEN - table::SHORT_LEN) as u32;
+        let at = self.heap.make(kind::TABLE, 0, more, table::LEN)?;
+        for word in table::BLOCKS..table::MEMBERS {
+            self.heap.set(Cell::new(at, word), self.heap.get(Cell::new(short, word))?)?;
+        }
+        self.heap.set(cell, self.heap.get(cell)? & !OFFSET_MASK | at)?;
+        self.heap.free(short, table::SHORT_LEN).map(|()| at)
     }
 
     /// Makes the root block or fork at a table key writable. If it is already writable, so is the
@@ -171,6 +186,7 @@ impl Store {
         self.heap.mem.store(at + fixed_len(db) as u64, name)?;
         self.put_in_table(table_key(db), at, len)?;
         self.mark_classic(db, true)?;
+        self.index_member(db)?;
         self.update_totals(db, TableSums::default(), self.view().db_totals(db)?)?;
         Ok(at)
     }
@@ -203,6 +219,12 @@ impl Store {
         }
         if db.member() == 0 {
             return Ok(());
+        }
+        if (before.keys, before.expires) != (after.keys, after.expires)
+            && self.view().is_named(db)?
+            && self.view().is_indexed(db)?
+        {
+            self.resize_named(db, before, after)?;
         }
         let word = |sums: TableSums| (sums.databases + sums.snapshots) << OFFSET_BITS | sums.bytes;
         let first = self.own_block(db.family())?;
@@ -242,6 +264,7 @@ impl Store {
         }
         let before = self.view().db_totals(db)?;
         self.set_file_bytes(db, 0)?;
+        self.unindex_member(db)?;
         self.discard_state(db)?;
         self.set_due(db, None)?;
         let at = self.own_block(db)?;
@@ -289,8 +312,16 @@ impl Store {
             None => self.make_block(db, facts.role, &facts.name)?,
         };
         let before = self.view().db_totals(db)?;
+        let has_new_owner =
+            db.member() >= Db::CLASSIC && self.view().owner(db)?.member() != facts.next_member;
+        if has_new_owner {
+            self.unindex_member(db)?;
+        }
         for (word, value) in facts.words() {
             self.heap.set(Cell::new(at, word), value)?;
+        }
+        if has_new_owner {
+            self.index_member(db)?;
         }
         self.update_totals(db, before, self.view().db_totals(db)?)
     }

@@ -44,7 +44,7 @@ impl View<'_> {
                 }
                 len
             }
-            dropped::TABLE..=dropped::UNSETTLED => {
+            dropped::TABLE..=dropped::UNSETTLED | dropped::MEMBERS => {
                 databases::block_children(mem, at, what, &mut below)?
             }
             dropped::PAGES => self.page_children(at, &mut below)?,

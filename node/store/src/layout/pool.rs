@@ -393,7 +393,7 @@ pub mod derived {
     pub const LEN: usize = row(DATABASES) * 8;
 }
 
-/// The table of databases: three B+trees, and sums over the databases that have no row in the root.
+/// The table of databases: four B+trees, and sums over the databases that have no row in the root.
 ///
 /// ```text
 ///  16  blocks         {table key -> root block or fork}
@@ -402,7 +402,12 @@ pub mod derived {
 ///  40  forks          how many were ever made
 ///  48  databases      56 snapshots      64 keys      72 keys with a TTL
 ///  80  content bytes  88 content bytes of derived data
+///  96  members        {family u32 << 32 | group u32, member}: see `member_group`
+/// 104  keys of the indexed named databases               112 those with a TTL
 /// ```
+/// The table ends at 96 until a tenant is indexed, which takes engine version 6. The
+/// header's `count` is the number of bytes beyond 96.
+///
 /// A fork's table key is its serial number. A database's table key has the top bit set, its unit
 /// from bit 48 on, the upper 18 bits of its family from bit 21 on, and its number in the family
 /// below them.
@@ -418,7 +423,26 @@ pub mod table {
     pub const EXPIRES: usize = 9;
     pub const BYTES: usize = 10;
     pub const DERIVED_BYTES: usize = 11;
-    pub const LEN: usize = 96;
+    pub const MEMBERS: usize = 12;
+    pub const NAMED_KEYS: usize = 13;
+    pub const NAMED_EXPIRES: usize = 14;
+    pub const SHORT_LEN: usize = 96;
+    pub const LEN: usize = 120;
+    const _: () = assert!(MEMBERS * 8 == SHORT_LEN && (NAMED_EXPIRES + 1) * 8 == LEN);
+}
+
+/// The groups in the index of a tenant's members. A member without a name of its own is in the
+/// group that is its owner's member number. A named database is in up to three.
+pub mod member_group {
+    /// Plus the binary logarithm of its number of keys, rounded down, if it has any.
+    pub const KEYS: u64 = 1 << 21;
+    /// The same for its keys with a TTL.
+    pub const EXPIRES: u64 = KEYS + 64;
+    /// Plus the hash of its name, modulo 2^30.
+    pub const NAMES: u64 = 1 << 30;
+    /// The end of all groups.
+    pub const END: u64 = 1 << 31;
+    const _: () = assert!(KEYS == cairn_protocol::database::MEMBERS);
 }
 
 /// The root block of a database, and a fork. Both begin with a state: rows and ancestry.
@@ -704,6 +728,8 @@ pub mod dropped {
     pub const UNSETTLED: u64 = 19;
     /// The pages of a drop list, excluding the trees that they list.
     pub const BARE_PAGES: u64 = 20;
+    /// The database table's index of tenants' members.
+    pub const MEMBERS: u64 = 21;
     /// Number of low bits that hold an entry's kind.
     pub const KIND_BITS: u32 = 16;
 }

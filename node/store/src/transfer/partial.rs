@@ -198,7 +198,9 @@ impl View<'_> {
     /// As [`Self::fetch_databases`].
     pub fn fetch_catalog(&self) -> Result<()> {
         let table = vec![(self.table_pointer(), dropped::TABLE)];
-        self.fetch_trees(table, |what| matches!(what, dropped::STATES | dropped::STATE))?;
+        self.fetch_trees(table, |what| {
+            matches!(what, dropped::STATES | dropped::STATE | dropped::MEMBERS)
+        })?;
         let records =
             self.verified_row(Db::STAGE)?.map(|row| crate::keyspace::trees_of_row(self.mem, row));
         self.fetch_trees(records.transpose()?.into_iter().flatten().collect(), |_| true)

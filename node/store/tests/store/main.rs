@@ -12,6 +12,7 @@ mod fuzz;
 mod hash_field_ttl;
 mod long_keys;
 mod model;
+mod named_databases;
 mod out_of_space;
 mod resume;
 mod snapshot_space;

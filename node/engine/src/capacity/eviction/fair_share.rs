@@ -102,10 +102,11 @@ impl Engine {
 
     /// Counts the evictable non-tenant keys in the database table.
     pub(super) fn shared_keys(&self, notes: &TenantTracker, policy: EvictionPolicy) -> u64 {
-        let totals = self.store.view().totals();
+        let view = self.store.view();
+        let (totals, [named_keys, named_expires]) = (view.totals(), view.named_totals());
         match policy.is_volatile() {
-            true => totals.expires.saturating_sub(notes.sum.expires),
-            false => totals.keys.saturating_sub(notes.sum.keys),
+            true => totals.expires.saturating_sub(notes.sum.expires + named_expires),
+            false => totals.keys.saturating_sub(notes.sum.keys + named_keys),
         }
     }
 
@@ -154,10 +155,11 @@ impl Engine {
     /// Returns a tenant's size and whether it has evictable keys.
     fn size_of_tenant(&self, db: Db) -> Result<(TenantSize, bool), StoreError> {
         let (view, policy) = (self.store.view(), self.policy_of(db)?);
-        let (mut size, mut has_victims) = (TenantSize::default(), false);
-        for (member, _) in view.family(db)?.into_iter().filter(|(_, it)| !it.role.is_frozen()) {
+        let bytes = view.db_totals(db)?.bytes + view.relatives(db)?.1;
+        let mut size = TenantSize { bytes, ..TenantSize::default() };
+        let mut has_victims = view.has_named_keys(db, policy.is_volatile())?;
+        for (member, _) in view.members_without_indexed_names(db)? {
             let tally = view.db_totals(member)?;
-            size.bytes += tally.bytes;
             size.keys += tally.keys;
             size.expires += tally.expires;
             let keys = if policy.is_volatile() { tally.expires } else { tally.keys };

@@ -27,6 +27,9 @@ pub(super) const KEYS_MAX: usize = 2048;
 const ROUND_KEYS: u64 = 128;
 /// Databases with a root block sampled per round.
 const DATABASES_DRAWN: u64 = 128;
+/// A tenant's named databases sampled per round, if it has more than [`DATABASES_DRAWN`] with
+/// evictable keys. They are drawn by size, so fewer suffice.
+const NAMED_DRAWN: u64 = 64;
 /// Number of largest databases included in every round.
 const LARGEST_DATABASES: usize = 16;
 /// Number of slots per database.
@@ -318,38 +321,21 @@ impl<'e> VictimSelector<'e, '_> {
     /// Lists the candidate databases, or resamples them.
     fn find_databases(&mut self) -> Result<(), StoreError> {
         let view = self.engine.store.view();
-        let (totals, mut found) = (view.totals(), Vec::new());
-        let count = totals.databases + totals.snapshots;
-        self.is_sampled =
-            count > DATABASES_DRAWN && matches!(self.among, EvictionScope::Shared(1..));
-        let largest = if self.is_sampled { self.largest_databases()? } else { Vec::new() };
-        if let EvictionScope::Family(db) = self.among {
-            found.extend(view.family(db)?.into_iter().map(|(db, _)| db));
-        } else if self.is_sampled {
-            for _ in 0..DATABASES_DRAWN {
-                found.extend(view.random_database(self.rng.bits())?);
-            }
-            found.extend(&largest);
-            found.sort_unstable();
-            found.dedup();
-        } else if self.among != EvictionScope::Shared(0) {
-            view.databases(0, &mut |db, _| {
-                found.push(db);
-                Ok(true)
-            })?;
-        }
-        let weight = if self.is_sampled { count / found.len().max(1) as u64 } else { 1 };
+        let mut found = match self.among {
+            EvictionScope::Family(db) => self.databases_of_family(db)?,
+            EvictionScope::Shared(0) => Vec::new(),
+            EvictionScope::Shared(_) => self.shared_databases()?,
+        };
         // Snapshot keys cannot be evicted, and a branch's inherited keys are not counted.
-        found.retain(|db| view.db_totals(*db).is_ok_and(|tally| tally.bytes > 0));
+        found.retain(|(db, _)| view.db_totals(*db).is_ok_and(|tally| tally.bytes > 0));
         // Skip families that are migrating in. Their snapshots are rebuilt from the imported keys,
         // so those must not be evicted yet.
-        found.retain(|db| self.engine.units.is_family_visible(*db));
+        found.retain(|(db, _)| self.engine.units.is_family_visible(*db));
         let is_selected = |db: &Db| {
             !matches!(self.among, EvictionScope::Family(of) if of.family() != *db)
                 && self.is_visible(*db)
         };
         let classic = Db::classic().filter(is_selected).map(|db| (db, 1));
-        let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
         let source = |(db, weight)| {
             let population = Some(self.population(db)).filter(|keys| *keys > 0)?;
             Some(CandidateDb {
@@ -360,9 +346,44 @@ impl<'e> VictimSelector<'e, '_> {
                 bytes: view.content_bytes(db),
             })
         };
-        self.databases = classic.chain(found.into_iter().map(weighed)).filter_map(source).collect();
+        self.databases = classic.chain(found).filter_map(source).collect();
         self.databases.sort_unstable_by_key(|source| source.db);
         Ok(())
+    }
+
+    /// Returns a family's databases or a sample of them, with their weights.
+    fn databases_of_family(&mut self, db: Db) -> Result<Vec<(Db, u64)>, StoreError> {
+        let (view, only_expiring) = (self.engine.store.view(), self.rules.policy.is_volatile());
+        let mut found =
+            view.sample_named(db, only_expiring, (NAMED_DRAWN, DATABASES_DRAWN), self.rng.bits())?;
+        self.is_sampled = found.iter().any(|(_, weight)| *weight > 1);
+        found.extend(view.members_without_indexed_names(db)?.into_iter().map(|(db, _)| (db, 1)));
+        Ok(found)
+    }
+
+    /// Returns all databases with a root block or a sample of them, with their weights.
+    fn shared_databases(&mut self) -> Result<Vec<(Db, u64)>, StoreError> {
+        let view = self.engine.store.view();
+        let (totals, mut found) = (view.totals(), Vec::new());
+        let count = totals.databases + totals.snapshots;
+        self.is_sampled = count > DATABASES_DRAWN;
+        if !self.is_sampled {
+            view.databases(0, &mut |db, _| {
+                found.push(db);
+                Ok(true)
+            })?;
+            return Ok(found.into_iter().map(|db| (db, 1)).collect());
+        }
+        let largest = self.largest_databases()?;
+        for _ in 0..DATABASES_DRAWN {
+            found.extend(view.random_database(self.rng.bits())?);
+        }
+        found.extend(&largest);
+        found.sort_unstable();
+        found.dedup();
+        let weight = count / found.len().max(1) as u64;
+        let weighed = |db| (db, if largest.contains(&db) { 1 } else { weight });
+        Ok(found.into_iter().map(weighed).collect())
     }
 
     /// Returns the databases with the most evictable keys seen so far. Random sampling would miss
@@ -546,12 +567,12 @@ impl<'e> VictimSelector<'e, '_> {
 
     /// Selects in rounds: samples `samples` keys per victim still needed and takes the coldest.
     fn select_by_sampling(&mut self) -> Result<(), StoreError> {
-        let mut fruitless = 0;
+        let (mut fruitless, mut is_sample_used) = (0, false);
         while !self.is_enough() && fruitless < FRUITLESS_ROUNDS && self.keys_left > 0 {
             let before = self.victims.len();
             let wanted =
                 self.keys_wanted().min(ROUND_KEYS).min(ROUND_DRAWS_MAX / self.samples() as u64);
-            if self.is_sampled {
+            if std::mem::replace(&mut is_sample_used, true) && self.is_sampled {
                 self.find_databases()?;
             }
             // Double the sample size after each round that finds nothing.

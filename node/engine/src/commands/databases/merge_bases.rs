@@ -51,7 +51,7 @@ fn save(cx: &mut WriteContext<'_>, origin: Db, all: &[&Bases]) -> Outcome {
     if unsaved.is_empty() {
         return Ok(());
     }
-    let family = view.family(origin)?;
+    let family = view.members_without_indexed_names(origin)?;
     let count = |role| family.iter().filter(|(_, it)| it.role == role).count() as u64;
     let max = if origin.belongs_to_tenant() { TENANT_MEMBERS_MAX } else { RELATIVES_MAX };
     if count(Role::Base) + unsaved.len() as u64 > count(Role::Branch) + max {

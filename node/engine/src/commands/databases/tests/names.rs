@@ -6,8 +6,9 @@ use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::slot_of;
 
 use super::*;
-use crate::NamesChange;
 use crate::keyspace::database_names::{VACANT_MS, number_of};
+use crate::keyspace::eviction_policy::EvictionPolicy;
+use crate::{EvictingKeys, Eviction, NamesChange};
 
 fn change(bench: &mut TestEngine, change: NamesChange<'_>) -> String {
     let reply = bench.internal(|out| change.encode(out, placeholder(b"ada")));
@@ -156,4 +157,34 @@ fn a_named_databases_ttl_survives_forget_and_is_extended_by_its_branches() {
     bench.advance_ms(1200);
     tick(bench);
     assert_error(bench, "GET k", "-NOSUCHDB");
+}
+
+// Promise: reference/tenants.md#named-databases
+#[test]
+fn eviction_finds_the_cold_keys_among_hundreds_of_a_tenants_names() {
+    let (bench, policy) = (&mut bench(), EvictionPolicy::AllKeysLru);
+    bench.engine.recency.set_policy(policy.recency());
+    let tenant = create_tenant(bench);
+    bench.db = tenant;
+    bench.check(&[("CAIRN.DB SET MAXMEMORY 8mb POLICY allkeys-lru", "+OK")]);
+    let mut fill = |name: &str, keys: u32| {
+        let reply =
+            bench.internal(|out| NamesChange::Assign(name.as_bytes()).encode(out, tenant.0));
+        bench.db = Db(String::from_utf8_lossy(&reply[1..]).trim_end().parse().unwrap());
+        (0..keys).for_each(|key| bench.check(&[(&format!("SET {key} v"), "+OK")]));
+        bench.advance_ms(100);
+        bench.db
+    };
+    let cold = fill("cold", 200);
+    (0..200).for_each(|name| _ = fill(&format!("warm{name}"), 1));
+    let choose = |bytes, seed| {
+        let (rules, draw) = (Eviction { policy, samples: 5 }, (bench.now_ms(), seed));
+        bench.engine.choose_victims(rules, bytes, draw, &EvictingKeys::default()).unwrap()
+    };
+    for seed in 0..5 {
+        let victims = choose(200, seed);
+        assert!(victims.bytes() >= 200 && victims.hashes().iter().all(|(db, _)| *db == cold));
+    }
+    assert!(choose(u64::MAX, 1).len() > 360, "later rounds draw other databases");
+    assert_eq!(bench.engine.evictable(policy).unwrap().shared_keys, 0);
 }
