@@ -188,18 +188,16 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Like [`for_each`](Self::for_each), but skips leaves shared with `other`, which must be in
-    /// the same pool.
+    /// Like [`for_each`](Self::for_each), but skips most members shared with `other`, which must
+    /// be in the same pool.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn for_each_unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
         let (tries, mut position) = ([self.roots.tree, other.roots.tree], Position::At(0));
         while let Position::At(hash) = position {
-            let (leaf, next) = trie::unshared_leaf_at(self.mem(), tries, hash)?;
-            let entries = leaf.map(|leaf| trie::entries(self.mem(), leaf)).transpose()?;
-            let should_continue =
-                entries.map_or(Ok(true), |(all, len)| self.visit_members(&all[..len], visit))?;
+            let ((entries, count), next) = trie::unshared_entries_at(self.mem(), tries, hash)?;
+            let should_continue = count == 0 || self.visit_members(&entries[..count], visit)?;
             position = if should_continue { next } else { Position::End };
         }
         Ok(())

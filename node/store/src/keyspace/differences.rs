@@ -90,9 +90,8 @@ fn unshared<'a>(
             continue;
         }
         let theirs = if may_share { other.trie_of(other_db, slot_id(slot)?)? } else { 0 };
-        let (leaf, next) = trie::unshared_leaf_at(view.mem, [trie, theirs], hash)?;
-        if let Some(leaf) = leaf {
-            let (entries, count) = trie::entries(view.mem, leaf)?;
+        let ((entries, count), next) = trie::unshared_entries_at(view.mem, [trie, theirs], hash)?;
+        if count > 0 {
             let should_continue = view.visit_leaf(&entries[..count], hash, |own| {
                 match other.get(other_db, &other.key(&own.key()?))? {
                     Some(same) if may_share && same.at == own.at => Ok(true),

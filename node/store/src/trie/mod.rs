@@ -12,7 +12,7 @@ mod tests;
 mod walk;
 
 pub use walk::{Node, Position, node, visit_from};
-pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_leaf_at};
+pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_entries_at};
 
 use self::earliest_expiry::EarliestExpiry;
 use crate::error::{Result, StoreError};

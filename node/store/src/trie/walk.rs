@@ -90,20 +90,21 @@ pub(crate) fn prefetch_node(mem: &Mem, pointer: u64) {
     mem.prefetch((pointer & OFFSET_MASK) + 64);
 }
 
-/// Like [`leaf_at`], but for a subtree shared with `other`, returns no leaf and the position after
-/// that subtree.
+/// Returns the [`entries`] of the leaf at `hash` that `other`'s leaf lacks, and the position after
+/// the leaf. A subtree shared with `other` has none, and is skipped as a whole. Where the leaves
+/// cover different ranges, some shared entries remain.
 ///
 /// # Errors
 /// As [`leaf_at`].
-pub(crate) fn unshared_leaf_at(
+pub(crate) fn unshared_entries_at(
     mem: &Mem,
     [root, other]: [u64; 2],
     hash: u64,
-) -> Result<(Option<Offset>, Position)> {
+) -> Result<(([Offset; LEAF_ENTRIES], usize), Position)> {
     // Record the nodes on the other trie's path. A shared node has the same depth in both tries.
     // Sharing deeper than 12 levels may be missed, which is harmless.
     let (mut theirs, mut level) = ([0; 12], 0);
-    locate(mem, other, hash, |at| {
+    let (their_leaf, _) = locate(mem, other, hash, |at| {
         theirs[level.min(11)] = at;
         level += 1;
         true
@@ -113,7 +114,17 @@ pub(crate) fn unshared_leaf_at(
         is_shared = theirs.contains(&at);
         !is_shared
     })?;
-    Ok((leaf.filter(|_| !is_shared), position_after(hash, depth)))
+    let (mut unshared, mut count) = ([0; LEAF_ENTRIES], 0);
+    if let Some(leaf) = leaf.filter(|_| !is_shared) {
+        let (known, known_count) =
+            their_leaf.map_or(Ok(Default::default()), |it| entries(mem, it))?;
+        let own = leaf_words(mem, leaf)?.map(|word| word & OFFSET_MASK);
+        for entry in own.filter(|entry| !known[..known_count].contains(entry)) {
+            unshared[count] = entry;
+            count += 1;
+        }
+    }
+    Ok(((unshared, count), position_after(hash, depth)))
 }
 
 /// The position after all hashes that share `depth` bits with `hash`.

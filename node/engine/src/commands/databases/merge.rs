@@ -6,9 +6,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::compat::Rule;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Record};
+use cairn_store::{Db, Record, View};
 
-use super::compare::{base_between, peek_key};
+use super::compare::{base_between, filter_live};
 use super::merge_indexes::{self, CatalogChange};
 use super::merge_units::{self, Unit};
 use super::{bulk_or_null, custom_error, field, merge_bases};
@@ -20,6 +20,9 @@ use crate::values::merging::{self, Conflict, Conflicts, MergeEdit, MergedKey, Si
 /// Maximum number of conflicts listed in an error, and of bytes shown per name.
 const LISTED_CONFLICTS_MAX: usize = 5;
 const SHOWN_BYTES: usize = 100;
+/// Keys are merged in the order of their names, which is random in the tries. So this many are
+/// prefetched together.
+const PREFETCH_KEYS: usize = 16;
 
 /// CAIRN.DB MERGE branch [OURS | THEIRS] [ALLOWEQUAL] [DRYRUN] [FORGET]
 pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -88,17 +91,28 @@ impl MergePlan {
         has_units: bool,
         conflicts: &mut Conflicts,
     ) -> Outcome<MergePlan> {
-        let (view, sides, mut names) = (cx.view, [base, cx.db, branch], BTreeSet::new());
+        let (view, sides, mut names) = (cx.view, [base, cx.db, branch], Vec::new());
         view.differences(branch, (view, base), 0, u64::MAX, &mut |new, old| {
             names.extend(new.or(old).map(|record| record.key()).transpose()?);
             Ok(true)
         })?;
-        let (mut keys, mut added) = (Vec::new(), 0);
+        let (mut keys, mut added) = (Vec::with_capacity(names.len()), 0);
+        let (mut names, views) =
+            (BTreeSet::from_iter(names), sides.map(|db| view.with_cached_db(db)));
+        let peek = |name: &[u8]| -> Outcome<_> {
+            let key = view.key(name);
+            let [old, own, new] =
+                [0, 1, 2].map(|at| filter_live(cx, views[at].get(sides[at], &key)?));
+            Ok([old?, own?, new?])
+        };
         let (mut companions, mut relisted) = (BTreeSet::new(), Vec::new());
         let takes_theirs = conflicts.preferred == Some(Side::Theirs);
-        while let Some(name) = names.pop_first() {
-            let [old, own, new] = sides.map(|db| peek_key(cx, db, &name));
-            let mut records = [old?, own?, new?];
+        for number in 0usize.. {
+            if number.is_multiple_of(PREFETCH_KEYS) {
+                prefetch(&view, &sides, names.iter().map(|name| &name[..]));
+            }
+            let Some(name) = names.pop_first() else { break };
+            let mut records = peek(&name)?;
             // The key has expired in the base but exists on both sides. Each side may have extended
             // the TTL or recreated the key.
             let mut has_lapsed = false;
@@ -123,8 +137,7 @@ impl MergePlan {
                 names.extend(unit.companion.clone().map(Into::into));
                 companions.extend(unit.companion);
                 for listing in unit.listings {
-                    let [old, own, new] = sides.map(|db| peek_key(cx, db, &listing));
-                    let records = [old?, own?, new?];
+                    let records = peek(&listing)?;
                     let records = records.each_ref().map(Option::as_ref);
                     let winner = records[if takes_theirs { 2 } else { 1 }];
                     let edit = merge_units::relist(&view, records, winner, &unit.name)?;
@@ -152,7 +165,10 @@ impl MergePlan {
     /// Applies definitions first, so that new indexes cover the merged keys immediately.
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
         merge_indexes::apply(cx, &self.definitions)?;
-        self.edits().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
+        for edits in self.keys.chunks(PREFETCH_KEYS).chain([&self.relisted[..]]) {
+            prefetch(&cx.store.view(), &[cx.db, branch], edits.iter().map(|(name, _)| &name[..]));
+            edits.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
+        }
         Ok(cx.update_derived()?)
     }
 
@@ -172,6 +188,15 @@ impl MergePlan {
             w.bulk(kind.as_bytes());
             bulk_or_null(w, part.as_deref());
         }
+    }
+}
+
+/// Prefetches the first few of `names` in each of `sides`.
+fn prefetch<'n>(view: &View<'_>, sides: &[Db], names: impl Iterator<Item = &'n [u8]>) {
+    let keys = Vec::from_iter(names.take(PREFETCH_KEYS).map(|name| view.key(name)));
+    for &db in sides {
+        let view = view.with_cached_db(db);
+        View::prefetch_among(keys.iter().map(|key| (view, db, *key)));
     }
 }
 
