@@ -67,7 +67,8 @@ impl Artifacts {
                     *self.fetched_shards.lock() = current;
                 }
             }
-            tokio::time::sleep(if is_starting { INTERVAL / 10 } else { INTERVAL }).await;
+            let interval = if is_starting { INTERVAL / 10 } else { INTERVAL };
+            tokio::time::sleep(clock::until_tick(interval)).await;
         }
     }
 
@@ -106,7 +107,7 @@ impl Artifacts {
     async fn collect_garbage(self: &Arc<Self>) {
         let mut last_failure = None;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(clock::until_tick(INTERVAL)).await;
             if self.artifact_store.is_empty() {
                 continue;
             }
