@@ -54,6 +54,13 @@ def _reshard(server: Deployment, shards: int) -> None:
     server.wait_for_shards(shards)
 
 
+def _idle_percent(seconds: float, server: Deployment) -> float:
+    before = sum(kit.cpu_seconds(node.pid) for node in server.nodes)
+    time.sleep(seconds)
+    used = sum(kit.cpu_seconds(node.pid) for node in server.nodes) - before
+    return 100 * used / seconds / len(server.nodes)
+
+
 def sharding(bench: Bench) -> Section:
     yield (
         "Three nodes in memory, in thousands of pipelined requests per CPU second unless noted. "
@@ -65,6 +72,11 @@ def sharding(bench: Bench) -> Section:
         loads |= {"unpipelined `SET`": SET, "unpipelined `GET`": GET}
     with bench.start(bench.cairns(nodes=3) + bench.cairns(nodes=3, shards=bench.shards)) as servers:
         bench.preload(servers, SET)
+        # Nodes slow their polls a few seconds after the last change.
+        time.sleep(10 * bench.seconds)
+        sharded = [it for it in servers if it.setup.shards > 1]
+        idle = bench.repeat(sharded, partial(_idle_percent, 5 * bench.seconds))
+        yield Row(f"an idle node with {bench.shards} shards, % of a core", idle)
         for name, load in loads.items():
             bench.warm_up(servers, load)
             # Longer rounds, so that the timers of idle shards weigh less.

@@ -1,5 +1,6 @@
 """Backup, databases, search and tenants. The peers' builds have no equivalents."""
 
+import itertools
 import json
 import subprocess
 import time
@@ -9,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
+from statistics import fmean
 from tempfile import TemporaryDirectory
 
 import kit
@@ -89,7 +91,7 @@ def databases(bench: Bench) -> Section:
     yield f"Milliseconds, for a database of {count:,} keys in memory."
     names = ["snapshot", "branch", f"merge of {changed:,} changed keys", "rollback"]
 
-    def cycle_ms(server: Deployment) -> list[float]:
+    def cycle_ms(server: Deployment, changed: int = changed) -> list[float]:
         times: list[float] = []
 
         def timed(*words: str | int) -> int:
@@ -102,7 +104,8 @@ def databases(bench: Bench) -> Section:
             connection.call("SELECT", 100)
             timed("SNAPSHOT", "before", "REPLACE")
             branch = timed("BRANCH")
-            change = Load("SET key:00KEY changed", setup=f"SELECT {branch}")
+            zeros = "0" * (len(str(count - 1)) - len(str(changed - 1)))
+            change = Load(f"SET key:{zeros}KEY changed", setup=f"SELECT {branch}")
             bench.preload([server], change, changed)
             timed("MERGE", branch)
             connection.call("CAIRN.IN", branch, "CAIRN.DB", "FORGET")
@@ -112,7 +115,9 @@ def databases(bench: Bench) -> Section:
     with bench.start(bench.cairns()) as servers:
         bench.preload(servers, replace(SET, setup="SELECT 100"), count)
         times = bench.repeat(servers, cycle_ms)
+        large = bench.repeat(servers, partial(cycle_ms, changed=bench.keys))
     yield from (Row(name, each(times, itemgetter(at))) for at, name in enumerate(names))
+    yield Row(f"merge of {bench.keys:,} changed keys", each(large, itemgetter(2)))
 
 
 def json_and_search(bench: Bench) -> Section:
@@ -183,3 +188,39 @@ def tenants(bench: Bench) -> Section:
             figures = bench.repeat(servers, partial(probe_p99_ms, noise))
             for at, command in enumerate(probes):
                 yield Row(f"{name}: {command}", each(figures, itemgetter(at)))
+
+
+def tenant_names(bench: Bench) -> Section:
+    yield "Milliseconds per command of a tenant with many named databases. One node, in memory."
+    calls, value = 100, "x" * 70_000
+
+    def commands_ms(tenant: str, server: Deployment) -> list[float]:
+        with server.nodes[0].connect() as connection:
+            connection.call("AUTH", tenant, tokens[server, tenant])
+            run = partial(connection.call, "CAIRN.IN")
+            commands = [
+                lambda unique: run(unique, "GET", "k"),
+                lambda _: run(run("user0", "CAIRN.DB", "BRANCH"), "CAIRN.DB", "FORGET"),
+                lambda unique: run("cache", "SET", unique, value),
+            ]
+            return [
+                1e3 * fmean(seconds_of(partial(it, f"n{next(numbers)}")) for _ in range(calls))
+                for it in commands
+            ]
+
+    tokens: dict[tuple[Deployment, str], bytes] = {}
+    numbers, quotas = itertools.count(), ("MAXMEMORY", "20mb", "POLICY", "allkeys-lru", "CPU", 0)
+    with bench.start(bench.cairns(password="benchmark")) as servers:
+        for count in [bench.keys // 1000, min(9000, bench.keys * 9 // 100)]:
+            tenant = f"t{count}"
+            fill = [("CAIRN.IN", "cache", "SET", str(key), value) for key in range(320)]
+            fill += [("CAIRN.IN", f"user{n}", "SET", "k", "v") for n in range(count)]
+            for server in servers:
+                tokens[server, tenant] = server.call("CAIRN.TENANT", "CREATE", tenant, *quotas)[3]
+                with server.nodes[0].connect() as connection:
+                    connection.call("AUTH", tenant, tokens[server, tenant])
+                    for command in fill:
+                        connection.call(*command)
+            times = bench.repeat(servers, partial(commands_ms, tenant))
+            for at, name in enumerate(["unknown name", "branch and forget", "evicting `SET`"]):
+                yield Row(f"{count:,} names: {name}", each(times, itemgetter(at)))
