@@ -144,7 +144,7 @@ impl NodeStatus {
     }
 
     /// Whether `next` differs only in the mean TTLs, which fall by themselves.
-    fn is_repeated_by(mut self, next: &NodeStatus) -> bool {
+    fn equals_but_for_ttls(mut self, next: &NodeStatus) -> bool {
         for (led, next) in self.leads.values_mut().zip(next.leads.values()) {
             led.mean_ttls_ms.clone_from(&next.mean_ttls_ms);
         }
@@ -469,7 +469,7 @@ impl NodeStatuses {
                 last_leader_reports.insert(*shard, (requested_at, led.clone()));
             }
         }
-        if nodes.remove(&node).is_none_or(|(_, last)| !last.is_repeated_by(&status)) {
+        if nodes.remove(&node).is_none_or(|(_, last)| !last.equals_but_for_ttls(&status)) {
             self.change_count.fetch_add(1, Ordering::Relaxed);
         }
         nodes.insert(node, (requested_at, status));
