@@ -54,7 +54,7 @@ fn machine_nanos() -> u64 {
 /// long wake their thread once for all shards.
 pub fn until_tick(interval: Duration) -> Duration {
     let interval_nanos = (interval.as_nanos() as u64).max(1);
-    Duration::from_nanos(interval_nanos - boot_nanos() % interval_nanos)
+    Duration::from_nanos(interval_nanos - machine_nanos() % interval_nanos)
 }
 
 /// Nanoseconds since `start`, saturating.

@@ -522,3 +522,10 @@ impl Consensus {
         changed.map(drop).map_err(|error| error.to_string())
     }
 }
+
+/// Returns the time until the next heartbeat. All groups of a node are aligned, so that one message
+/// serves them all.
+pub fn until_next_beat(now: Instant) -> Duration {
+    let every = HEARTBEAT.as_nanos() as u64;
+    Duration::from_nanos(every - now.nanos() % every)
+}

@@ -38,11 +38,14 @@ impl Node {
 
     /// Runs the node-wide periodic tasks. Never returns.
     pub(super) async fn run_housekeeping(&self) {
+        let mut ticks = tokio::time::interval(expiry::INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut submission = Submission::new();
         let shared = &self.shared;
         let mut last = clock::now();
         let mut limit_compared = !self.memory_given || shared.first_replica().is_standalone();
         for tick in 1..=u64::MAX {
+            ticks.tick().await;
             let now = clock::now();
             shared.metrics.sample(clock::millis(now.duration_since(last)));
             shared.io_threads.autoscale(shared);
@@ -79,7 +82,6 @@ impl Node {
                     shared.shard_manager.maintain_backup_reports(&shared.identity.dir, false)
                 });
             }
-            tokio::time::sleep(clock::until_tick(expiry::INTERVAL)).await;
         }
     }
 

@@ -72,7 +72,7 @@ def sharding(bench: Bench) -> Section:
         loads |= {"unpipelined `SET`": SET, "unpipelined `GET`": GET}
     with bench.start(bench.cairns(nodes=3) + bench.cairns(nodes=3, shards=bench.shards)) as servers:
         bench.preload(servers, SET)
-        # Nodes slow their polls a few seconds after the last change.
+        # Lets the last checkpoints end.
         time.sleep(10 * bench.seconds)
         sharded = [it for it in servers if it.setup.shards > 1]
         idle = bench.repeat(sharded, partial(_idle_percent, 5 * bench.seconds))

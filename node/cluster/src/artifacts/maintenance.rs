@@ -67,8 +67,7 @@ impl Artifacts {
                     *self.fetched_shards.lock() = current;
                 }
             }
-            let interval = if is_starting { INTERVAL / 10 } else { INTERVAL };
-            tokio::time::sleep(clock::until_tick(interval)).await;
+            tokio::time::sleep(if is_starting { INTERVAL / 10 } else { INTERVAL }).await;
         }
     }
 
@@ -107,7 +106,7 @@ impl Artifacts {
     async fn collect_garbage(self: &Arc<Self>) {
         let mut last_failure = None;
         loop {
-            tokio::time::sleep(clock::until_tick(INTERVAL)).await;
+            tokio::time::sleep(INTERVAL).await;
             if self.artifact_store.is_empty() {
                 continue;
             }

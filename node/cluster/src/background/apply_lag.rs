@@ -61,7 +61,7 @@ pub async fn report(router: Arc<Router>) {
     loop {
         match is_lagging {
             true => report_for_a_while(&router, usual_ms + LAG_MS / 2).await,
-            false => tokio::time::sleep(clock::until_tick(CHECK_INTERVAL)).await,
+            false => tokio::time::sleep(CHECK_INTERVAL).await,
         }
         let now = Sample::of(replica);
         let age_ms = age_ms(replica);

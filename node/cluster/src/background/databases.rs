@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_engine::{DatabaseChange, Engine, database_names};
-use cairn_host::clock;
 use cairn_host::metrics::ThreadMetrics as Stats;
+use cairn_host::{clock, entropy};
 use cairn_protocol::command::CommandId;
 use cairn_replica::eviction::push_evictions;
 use cairn_store::Db;
@@ -61,7 +61,7 @@ pub(super) async fn maintain(
     while start.elapsed() < TIME_BUDGET && !client.is_lost() {
         let replica = client.replica();
         let (draw, samples) =
-            ((replica.wall_ms(), replica.executor().seed()), replica.eviction().samples);
+            ((replica.wall_ms(), entropy::random_u64()), replica.eviction().samples);
         let select = move |engine: &Engine| {
             let now_ms = draw.0.max(engine.store().clock_ms());
             let due = engine.due_databases(now_ms, DATABASES_PER_BATCH);
@@ -72,14 +72,11 @@ pub(super) async fn maintain(
             (due, expired, victims)
         };
         let Some((due, expired, victims)) = replica.read_cold(select).await else { return };
-        if due.is_empty() {
-            return;
-        }
         let slice = indexer.next_slice(replica, due.clone()).await;
         // Stop if no progress is possible. A database stays due for as long as its expired keys are
         // unreadable or active expiry is off.
         let has_work = !expired.is_empty() || slice.is_some() || victims.is_some();
-        if due == last && !has_work {
+        if due.is_empty() || due == last && !has_work {
             return;
         }
         if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_speculation) {

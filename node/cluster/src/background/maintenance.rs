@@ -10,6 +10,7 @@ use cairn_host::clock;
 use cairn_host::metrics::ThreadMetrics as Stats;
 use cairn_replica::batch::Submission;
 use cairn_store::Db;
+use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::abandoned_snapshots::drop_backup_snapshots;
 use super::abandoned_staged_arguments::{self, AbandonedStages, drop_abandoned};
@@ -94,9 +95,12 @@ pub async fn run(
     mut homes: Homes,
     expires: Arc<AtomicBool>,
 ) {
-    let mut maintenance = Maintenance::default();
+    let start = clock::now() + clock::until_tick(expiry::INTERVAL);
+    let (mut maintenance, mut ticks) =
+        (Maintenance::default(), interval_at(start.into(), expiry::INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for tick in 1..=u64::MAX {
-        tokio::time::sleep(clock::until_tick(expiry::INTERVAL)).await;
+        ticks.tick().await;
         router.replica().wait_for_engine().await;
         maintenance.tick(&router, &stats, &mut homes, expires.load(Ordering::Relaxed), tick).await;
     }

@@ -185,7 +185,7 @@ impl Migrator {
                     continue;
                 }
                 Ok(false) if self.shards.table().is_moving => POLL_INTERVAL,
-                Ok(false) => self.executor().until_tick(IDLE_INTERVAL),
+                Ok(false) => IDLE_INTERVAL,
                 Err(_) => {
                     // A rollback may have undone what a target was told.
                     self.announced.clear();

@@ -91,7 +91,7 @@ impl Recovery<'_> {
             replica.transactions.update(due.len(), blocked);
             replica.retry_parked();
             let interval = if due.is_empty() { IDLE_INTERVAL } else { POLL_INTERVAL };
-            let mut pause = std::pin::pin!(executor.sleep_until_tick(interval));
+            let mut pause = std::pin::pin!(executor.sleep(interval));
             loop {
                 tokio::select! {
                     biased;

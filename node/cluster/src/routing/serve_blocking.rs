@@ -263,7 +263,7 @@ impl Router {
     /// Drops the blocked clients of silent nodes. Never returns.
     pub async fn expire_silent_waiters(&self) {
         loop {
-            self.replica.executor().sleep_until_tick(SILENCE_CHECK_INTERVAL).await;
+            self.sleep(SILENCE_CHECK_INTERVAL).await;
             if self.replica.leads() {
                 self.replica.waiters.forget_silent(self.now(), SILENCE_TIMEOUT);
             }

@@ -48,7 +48,7 @@ impl Router {
     /// Sweeps pending replies forever: drops idle ones and releases old pins on the pool.
     pub async fn sweep_pending(&self, stats: &Stats) {
         loop {
-            self.replica.executor().sleep_until_tick(SWEEP_INTERVAL).await;
+            self.sleep(SWEEP_INTERVAL).await;
             let now = self.now();
             self.pending.forget_old(now);
             let pressure = BUFFERS.pressure(clock::now());

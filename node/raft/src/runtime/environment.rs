@@ -126,18 +126,6 @@ impl Executor {
         }
     }
 
-    /// Returns the time until the next multiple of `interval` on this clock. Periodic tasks that
-    /// sleep this long wake their thread once for all shards.
-    pub fn until_tick(&self, interval: Duration) -> Duration {
-        let interval_nanos = super::nanos(interval).max(1);
-        Duration::from_nanos(interval_nanos - self.now().nanos() % interval_nanos)
-    }
-
-    /// Sleeps [until the next tick](Self::until_tick).
-    pub async fn sleep_until_tick(&self, interval: Duration) {
-        self.sleep(self.until_tick(interval)).await;
-    }
-
     /// Runs slow work on its own thread. Returns `None` if it panics. A simulation runs it after a
     /// random delay.
     pub async fn offload<T: Send + 'static>(

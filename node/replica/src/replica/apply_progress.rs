@@ -119,22 +119,20 @@ impl Progress {
         LogIndex(self.begun.load(Ordering::Acquire)).max(self.applied())
     }
 
-    /// Waits until the entry `upto` is applied.
-    pub async fn applies(&self, upto: LogIndex) {
-        loop {
-            let advanced = self.advanced.notified();
-            if self.applied() >= upto {
-                return;
-            }
-            advanced.await;
-        }
-    }
-
-    /// Like [`Self::applies`]. Returns false if `timeout` expires first.
+    /// Waits until the entry `upto` is applied. Returns false if `timeout` expires first.
     pub async fn applies_within(&self, upto: LogIndex, timeout: Duration) -> bool {
+        let applied = async {
+            loop {
+                let advanced = self.advanced.notified();
+                if self.applied() >= upto {
+                    return;
+                }
+                advanced.await;
+            }
+        };
         tokio::select! {
             biased;
-            () = self.applies(upto) => true,
+            () = applied => true,
             () = self.executor.sleep(timeout) => false,
         }
     }

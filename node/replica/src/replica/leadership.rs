@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_host::backoff::Backoff;
 use cairn_protocol::ids::NodeId;
-use cairn_raft::consensus;
+use cairn_raft::consensus::{self, until_next_beat};
 use cairn_raft::runtime;
 use cairn_raft::state_machine::wait_for_engine;
 
@@ -44,7 +44,6 @@ impl Replica {
                 if needs_timer != std::mem::replace(&mut has_timer, needs_timer) {
                     consensus.enable_timer(needs_timer);
                 }
-                let executor = Arc::clone(&replica.executor);
                 drop(replica);
                 if is_lost != std::mem::replace(&mut was_lost, is_lost) {
                     log_quorum_change(is_lost);
@@ -52,8 +51,7 @@ impl Replica {
                 if leads && !consensus.heartbeat().await {
                     return;
                 }
-                // All groups of a node are aligned, so that one message serves them all.
-                runtime::sleep(executor.until_tick(consensus::HEARTBEAT)).await;
+                runtime::sleep(until_next_beat(runtime::now())).await;
             }
         });
     }

@@ -646,10 +646,7 @@ impl Worker {
             let worked = self.checkpoint_and_maintain();
             self.or_stop(worked)?;
             self.since = (clock::now(), self.replica.pool.pace.applied_ops());
-            // Idle pools share their wakeups.
-            let interval = self.interval();
-            self.until =
-                clock::now() + if self.is_busy() { interval } else { clock::until_tick(interval) };
+            self.until = clock::now() + self.interval();
         } else if has_pressed {
             self.replica.resume();
         } else {

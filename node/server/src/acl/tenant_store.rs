@@ -13,7 +13,7 @@ use cairn_acl::stored_users::{self, DELETIONS};
 use cairn_acl::tenant::{Tenant, is_tenant};
 use cairn_acl::user::{DEFAULT, User};
 use cairn_cluster::routing::multi_shard::Fanout;
-use cairn_host::{clock, entropy};
+use cairn_host::entropy;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Value};
 use cairn_protocol::{WireError, database_name};
@@ -239,7 +239,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
     let fanout = Fanout::of_node(&shared.shards, &stats);
     let (store, mut earlier) = (UserStore::new(&shared, fanout), Vec::new());
     loop {
-        tokio::time::sleep(clock::until_tick(POLL_INTERVAL)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !first.leads() || first.is_engine_busy() {
             continue;
         }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_cluster::membership::shards::shard_count;
-use cairn_host::clock;
 use cairn_protocol::event::{Event, Kind};
 use cairn_protocol::ids::{ShardId, Term};
 use cairn_replica::recovery::RESTORED;
@@ -26,7 +25,7 @@ const UNSHARDED: &str = "one shard has all data";
 pub async fn run(shared: Arc<Shared>) {
     let (mut terms, mut logged) = (BTreeMap::new(), None);
     loop {
-        tokio::time::sleep(clock::until_tick(POLL_INTERVAL)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if shared.shard_manager.has_event_log()
             && (record_elections(&shared, &mut terms).await.is_err()
                 || record_changes(&shared, &mut logged).await.is_err())

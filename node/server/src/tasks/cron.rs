@@ -107,12 +107,9 @@ pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
 pub async fn maintain_buffers(shared: &Shared, stats: &Stats) {
     let mut send_queues = BTreeMap::new();
     loop {
-        for review in 0..REVIEWS_PER_JAM_CHECK {
-            // Reading the free RAM opens several files, and an idle node does not change it.
-            let is_idle =
-                shared.shard_manager.is_idle() && BUFFERS.pressure(clock::now()).used_bytes == 0;
-            review_buffers(shared, stats, review == 0 || !is_idle);
-            tokio::time::sleep(clock::until_tick(BUFFER_REVIEW_INTERVAL)).await;
+        for _ in 0..REVIEWS_PER_JAM_CHECK {
+            review_buffers(shared, &shared.config.get(), stats);
+            tokio::time::sleep(BUFFER_REVIEW_INTERVAL).await;
         }
         close_jammed(shared, stats, &mut send_queues);
     }
@@ -136,12 +133,11 @@ fn close_jammed(shared: &Shared, stats: &Stats, send_queues: &mut BTreeMap<u64, 
     }
 }
 
-/// Fits the buffer budget to the free RAM if `measures_ram`, and takes memory back from stalled
-/// clients if it is needed.
-fn review_buffers(shared: &Shared, stats: &Stats, measures_ram: bool) {
-    let automatic = || Some(BUFFERS.automatic_limit(measures_ram.then(host::free_memory_bytes)??));
-    let limit_bytes =
-        shared.config.get().buffer_bytes.or_else(automatic).unwrap_or(BUFFERS.limit_bytes());
+/// Fits the buffer budget to the free RAM, and takes memory back from stalled clients if it is
+/// needed.
+fn review_buffers(shared: &Shared, settings: &Settings, stats: &Stats) {
+    let automatic = || Some(BUFFERS.automatic_limit(host::free_memory_bytes()?));
+    let limit_bytes = settings.buffer_bytes.or_else(automatic).unwrap_or(BUFFERS.limit_bytes());
     let (now, clients) = (clock::now(), shared.clients.all());
     BUFFERS.review(limit_bytes, now);
     let (pressure, mut message_bytes) = (BUFFERS.pressure(now), 0);

@@ -191,10 +191,10 @@ impl ShardManager {
                 tokio::select! {
                     biased;
                     () = self.shards.wait_until_sharded() => {}
-                    () = self.sleep_until_tick(UNSHARDED_INTERVAL), if self.peers.is_some() => {}
+                    () = self.sleep(UNSHARDED_INTERVAL), if self.peers.is_some() => {}
                 }
             }
-            self.pause(self.move_interval(PLAN_INTERVAL)).await;
+            self.sleep(self.move_interval(PLAN_INTERVAL)).await;
             if !self.is_coordinator() {
                 delayed = Delayed::default();
                 *self.debouncer.lock() = Debouncer::default();

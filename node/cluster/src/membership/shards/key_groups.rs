@@ -75,7 +75,7 @@ impl ShardManager {
         }
         let (mut rejected, mut measured_at) = (BTreeMap::<Proposal, Instant>::new(), self.now());
         loop {
-            self.sleep_until_tick(POLL_INTERVAL).await;
+            self.sleep(POLL_INTERVAL).await;
             for router in self.shards.local().iter().filter(|it| it.replica().leads()) {
                 let scripts = router.replica().read_data().command_samples.take();
                 for keys in scripts {

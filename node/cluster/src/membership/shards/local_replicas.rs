@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_engine::read_shard_map;
 use cairn_host::backoff::Backoff;
 use cairn_host::metrics::ThreadMetrics as Stats;
-use cairn_protocol::ids::{LogIndex, ShardId};
+use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use cairn_raft::runtime::Instant;
 use cairn_replica::recovery::{Member, OpenPool};
@@ -220,8 +220,7 @@ impl ShardManager {
     pub(super) async fn reconcile_replicas(self: &ShardManager) {
         let mut swept_at = None;
         loop {
-            let first = self.shards.first().replica();
-            let (is_current, applied) = (first.raft.has_caught_up(), first.applied());
+            let is_current = self.shards.first().replica().raft.has_caught_up();
             self.follow_map();
             self.was_map_confirmed.fetch_or(is_current, Ordering::Release);
             if self.shards.is_sharded() {
@@ -249,14 +248,12 @@ impl ShardManager {
                 }
             }
             self.shards.local().into_iter().for_each(|router| self.spawn_tasks(router));
-            let interval =
-                if self.shards.is_sharded() { POLL_INTERVAL } else { UNSHARDED_POLL_INTERVAL };
-            tokio::select! {
-                biased;
-                () = self.pause(interval) => {}
-                // Requests are routed by the map, so a change cannot wait for the end of idleness.
-                () = first.progress.applies(LogIndex(applied.0 + 1)), if self.is_idle() => {}
-            }
+            self.sleep(if self.shards.is_sharded() {
+                POLL_INTERVAL
+            } else {
+                UNSHARDED_POLL_INTERVAL
+            })
+            .await;
         }
     }
 

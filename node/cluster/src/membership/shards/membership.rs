@@ -95,7 +95,7 @@ impl ShardManager {
         let mut timers = BTreeMap::new();
         loop {
             self.shards.wait_until_sharded().await;
-            self.pause(self.move_interval(POLL_INTERVAL)).await;
+            self.sleep(self.move_interval(POLL_INTERVAL)).await;
             let table = self.shards.table();
             for router in self.shards.local() {
                 let replica = router.replica();

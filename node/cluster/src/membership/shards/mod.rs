@@ -22,7 +22,6 @@ mod debounce;
 mod event_log;
 mod growth;
 mod health;
-mod idleness;
 mod key_groups;
 mod keyspace;
 mod layout_report;
@@ -61,7 +60,7 @@ use cairn_replica::replica::{Replica, ReplicaConfig};
 use cairn_transport::SharedTransport;
 use futures_util::future::{BoxFuture, join, join3, select};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::routing::Shards;
@@ -144,8 +143,6 @@ pub struct ShardManager {
     statuses: NodeStatuses,
     memory: Arc<SharedLedger>,
     health: health::Health,
-    /// See [`ShardManager::is_idle`].
-    is_idle: watch::Sender<bool>,
     backup_reports: Mutex<continuous_backup::Reports>,
     /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
@@ -205,7 +202,6 @@ impl ShardManager {
             on_replica_drop,
             statuses,
             health: health::Health::default(),
-            is_idle: watch::Sender::new(false),
             backup_reports: Mutex::default(),
             switchover: OnceLock::new(),
             was_map_confirmed: AtomicBool::new(false),
@@ -307,19 +303,9 @@ impl ShardManager {
             self.sample_ttls();
             tokio::select! {
                 biased;
-                () = self.shards.wait_until_sharded() => self.await_status_poll().await,
-                () = self.sleep_until_tick(UNSHARDED_STATUS_INTERVAL) => {}
+                () = self.shards.wait_until_sharded() => self.sleep(self.status_interval()).await,
+                () = self.sleep(UNSHARDED_STATUS_INTERVAL) => {}
             }
-        }
-    }
-
-    async fn await_status_poll(&self) {
-        // Without a replica of a shard, this node learns of its elections only from the reports.
-        let has_remotes =
-            self.shards.table().remotes().any(|it| self.shards.by_id(it.shard()).is_none());
-        match has_remotes {
-            true => self.sleep_until_tick(self.status_interval()).await,
-            false => self.pause(self.status_interval()).await,
         }
     }
 
@@ -368,9 +354,8 @@ impl ShardManager {
                 self.store_cross_slot_commands(),
             ),
         );
-        let watching =
-            join3(self.reconcile_replicas(), self.poll_statuses(), self.watch_idleness());
-        join3(watching, groups, coordinating).await;
+        join(join(self.reconcile_replicas(), self.poll_statuses()), join(groups, coordinating))
+            .await;
     }
 }
 

@@ -1,9 +1,9 @@
 //! Node status reports: capacity, usage and the shards led. Nodes poll each other, so reports are a
-//! few hundred milliseconds old, or a second while [nothing changes](super::idleness).
+//! few hundred milliseconds old.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -141,14 +141,6 @@ impl NodeStatus {
             proposals: Vec::new(),
             has_password: settings.has_password.load(Ordering::Relaxed),
         }
-    }
-
-    /// Whether `next` differs only in the mean TTLs, which fall by themselves.
-    fn equals_but_for_ttls(mut self, next: &NodeStatus) -> bool {
-        for (led, next) in self.leads.values_mut().zip(next.leads.values()) {
-            led.mean_ttls_ms.clone_from(&next.mean_ttls_ms);
-        }
-        self == *next
     }
 
     fn encode(&self) -> Bytes {
@@ -385,7 +377,6 @@ pub struct NodeStatuses {
     nodes: Mutex<BTreeMap<NodeId, (Instant, NodeStatus)>>,
     /// Each shard's last report from a leader with a quorum, retained after that leader is gone.
     last_leader_reports: Mutex<BTreeMap<ShardId, (Instant, ShardStatus)>>,
-    change_count: AtomicU64,
 }
 
 impl NodeStatuses {
@@ -469,15 +460,7 @@ impl NodeStatuses {
                 last_leader_reports.insert(*shard, (requested_at, led.clone()));
             }
         }
-        if nodes.remove(&node).is_none_or(|(_, last)| !last.equals_but_for_ttls(&status)) {
-            self.change_count.fetch_add(1, Ordering::Relaxed);
-        }
         nodes.insert(node, (requested_at, status));
-    }
-
-    /// Returns how many reports have differed from their node's previous one.
-    pub(super) fn change_count(&self) -> u64 {
-        self.change_count.load(Ordering::Relaxed)
     }
 
     /// Returns the time and contents of a shard's last report from a leader with a quorum.

@@ -87,7 +87,7 @@ impl ShardManager {
         let mut last_error = String::new();
         loop {
             self.shards.wait_until_sharded().await;
-            self.pause(POLL_INTERVAL).await;
+            self.sleep(POLL_INTERVAL).await;
             if !self.is_coordinator() {
                 continue;
             }
