@@ -188,9 +188,10 @@ def tenants(bench: Bench) -> Section:
             figures = bench.repeat(servers, partial(probe_p99_ms, noise))
             for at, command in enumerate(probes):
                 yield Row(f"{name}: {command}", each(figures, itemgetter(at)))
+    yield from _tenant_names(bench)
 
 
-def tenant_names(bench: Bench) -> Section:
+def _tenant_names(bench: Bench) -> Section:
     yield "Milliseconds per command of a tenant with many named databases. One node, in memory."
     calls, value = 100, "x" * 70_000
 

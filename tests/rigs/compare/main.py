@@ -43,7 +43,6 @@ SECTIONS: dict[str, tuple[str, Callable[[Bench], Section]]] = {
     "databases": ("Databases", features.databases),
     "search": ("JSON and search", features.json_and_search),
     "tenants": ("Tenants", features.tenants),
-    "names": ("A tenant's names", features.tenant_names),
     "traces": ("Miss ratios", storage.miss_ratios),
 }
 # The README has its figures between two of these lines.
