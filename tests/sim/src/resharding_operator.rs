@@ -60,7 +60,9 @@ fn next_order(world: &World) -> Option<AdminCommand> {
         return Some(AdminCommand::ShardDatabase(world.plan().db));
     }
     let db = world.plan().db;
-    if world.plan().unshards && map.gathered_database().is_none() && world.draw(2) == 0 {
+    // Under transactions, a run may have time for only one more order.
+    let is_due = || !world.counts().contains_key("databases gathered") || world.draw(2) == 0;
+    if world.plan().unshards && map.gathered_database().is_none() && is_due() {
         return Some(AdminCommand::UnshardDatabase(db));
     }
     if world.plan().regroups && (!map.groups().has_any(db) || world.draw(3) > 0) {
