@@ -33,15 +33,15 @@ def packed(commands: list[Words]) -> list[bytes] | None:
     """Encode the commands if all are such gathers."""
     if not all(isinstance(words[-1], PackedIds) for words in commands):
         return None
-    return [b"".join(_head(words[:-1]) + bulk(words[-1]) for words in commands)]
+    return [b"".join(_head(words[:-1]) + _bulk(words[-1]) for words in commands)]
 
 
 @lru_cache(maxsize=1024)
 def _head(words: tuple[Any, ...]) -> bytes:
-    return b"*%d\r\n" % (len(words) + 1) + b"".join(map(bulk, (words[0].encode(), *words[1:])))
+    return b"*%d\r\n" % (len(words) + 1) + b"".join(map(_bulk, (words[0].encode(), *words[1:])))
 
 
-def bulk(word: bytes) -> bytes:
+def _bulk(word: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(word), word)
 
 

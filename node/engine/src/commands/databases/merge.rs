@@ -14,15 +14,13 @@ use super::merge_units::{self, Unit};
 use super::{bulk_or_null, custom_error, field, merge_bases};
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
+use crate::keyspace::prefetch::PREFETCH_WINDOW;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::values::merging::{self, Conflict, Conflicts, MergeEdit, MergedKey, Side};
 
 /// Maximum number of conflicts listed in an error, and of bytes shown per name.
 const LISTED_CONFLICTS_MAX: usize = 5;
 const SHOWN_BYTES: usize = 100;
-/// Keys are merged in the order of their names, which is random in the tries. So this many are
-/// prefetched together.
-const PREFETCH_KEYS: usize = 16;
 
 /// CAIRN.DB MERGE branch [OURS | THEIRS] [ALLOWEQUAL] [DRYRUN] [FORGET]
 pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -108,7 +106,7 @@ impl MergePlan {
         let (mut companions, mut relisted) = (BTreeSet::new(), Vec::new());
         let takes_theirs = conflicts.preferred == Some(Side::Theirs);
         for number in 0usize.. {
-            if number.is_multiple_of(PREFETCH_KEYS) {
+            if number.is_multiple_of(PREFETCH_WINDOW) {
                 prefetch(&view, &sides, names.iter().map(|name| &name[..]));
             }
             let Some(name) = names.pop_first() else { break };
@@ -165,7 +163,7 @@ impl MergePlan {
     /// Applies definitions first, so that new indexes cover the merged keys immediately.
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
         merge_indexes::apply(cx, &self.definitions)?;
-        for edits in self.keys.chunks(PREFETCH_KEYS).chain([&self.relisted[..]]) {
+        for edits in self.keys.chunks(PREFETCH_WINDOW).chain([&self.relisted[..]]) {
             prefetch(&cx.store.view(), &[cx.db, branch], edits.iter().map(|(name, _)| &name[..]));
             edits.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
         }
@@ -191,9 +189,9 @@ impl MergePlan {
     }
 }
 
-/// Prefetches the first few of `names` in each of `sides`.
+/// Prefetches the first few of `names` in each of `sides`. Their order is random in the tries.
 fn prefetch<'n>(view: &View<'_>, sides: &[Db], names: impl Iterator<Item = &'n [u8]>) {
-    let keys = Vec::from_iter(names.take(PREFETCH_KEYS).map(|name| view.key(name)));
+    let keys = Vec::from_iter(names.take(PREFETCH_WINDOW).map(|name| view.key(name)));
     for &db in sides {
         let view = view.with_cached_db(db);
         View::prefetch_among(keys.iter().map(|key| (view, db, *key)));
