@@ -129,6 +129,30 @@ impl Timeline {
         Ok(point)
     }
 
+    /// Waits until the last point up to a time is listed. Only the next point shows that it is late.
+    fn await_point_before(&self, at_ms: u64) -> Result<()> {
+        let retained = self.retained()?;
+        let is_usable =
+            |it: &Segment| it.first_point_ms.is_some() && retained.since_ms(it.run) <= at_ms;
+        let check = || {
+            let next = self.segments(at_ms, is_usable)?.into_iter().find(is_usable);
+            let Some(next) = next.filter(|it| it.first_point_ms > Some(at_ms)) else {
+                return Ok(());
+            };
+            let previous_ms = self.points(&next)?.first().map_or(0, |point| point.previous_ms);
+            let oldest_ms = at_ms.saturating_sub(POINT_DISTANCE_MS_MAX);
+            let is_previous = |it: &Segment| it.time_ms == previous_ms && previous_ms < at_ms;
+            match previous_ms < oldest_ms.max(retained.since_ms(next.run))
+                || self.segments(previous_ms, |_| true)?.iter().any(is_previous)
+            {
+                true => Ok(()),
+                false => Err(self.missing(&format!("the point of {}", rfc3339(previous_ms)))),
+            }
+        };
+        self.await_objects(check)
+            .or_else(|it| if it.fault == Fault::Lost { Ok(()) } else { Err(it) })
+    }
+
     fn target_at(&self, at_ms: u64) -> Result<Option<Target>> {
         let (retained, since_ms) = (self.retained()?, at_ms.saturating_sub(POINT_DISTANCE_MS_MAX));
         let is_usable =
@@ -186,7 +210,10 @@ impl Repository {
         let mut found = Vec::new();
         for timeline in self.timelines(wanted)? {
             found.extend(match at_ms {
-                Some(at_ms) => timeline.target_at(at_ms)?.map(|it| Candidate::At(it, at_ms)),
+                Some(at_ms) => {
+                    timeline.await_point_before(at_ms)?;
+                    timeline.target_at(at_ms)?.map(|it| Candidate::At(it, at_ms))
+                }
                 None => timeline.newest_segment(0)?.map(|it| Candidate::Newest(timeline, it)),
             });
         }

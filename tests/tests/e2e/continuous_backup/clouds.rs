@@ -141,7 +141,13 @@ fn readers_wait_for_a_late_object_and_end_at_the_last_complete_point() {
         assert_eq!(run(&repository.restore(&[]).node, "GET count"), "3");
     });
     standby.await_applied(newest_ms);
-    assert_eq!(repository.ranges()[0].last_ms, newest_ms);
+    let range = repository.ranges().remove(0);
+    assert_eq!(range.last_ms, newest_ms);
+
+    // No earlier point leads to the first.
+    let first = log.iter().find(|key| time_ms(key) >= range.first_ms).expect("a point");
+    delay(&cloud, first, now_ms() + 1500);
+    assert_eq!(repository.restore_at(time_ms(first)).time_ms, time_ms(first));
     delay(
         &cloud,
         &keys(&cloud, "/bases/").into_iter().find(|it| it.ends_with('0')).expect("a part"),
