@@ -170,16 +170,14 @@ impl<'a> Tree<'a> {
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn for_each(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
         // Lag by one leaf: prefetch a leaf's members while visiting the previous leaf.
-        let mut waiting: Vec<Offset> = Vec::with_capacity(trie::LEAF_ENTRIES);
-        let mut go_on = true;
+        let (mut waiting, mut go_on) = (trie::Leaf::default(), true);
         visit_from(self.mem(), self.roots.tree, 0, &mut |_, entries| {
-            for &entry in entries {
+            for &entry in entries.iter() {
                 self.mem().prefetch(entry);
                 self.mem().prefetch(entry + 64);
             }
             go_on = self.visit_members(&waiting, visit)?;
-            waiting.clear();
-            waiting.extend_from_slice(entries);
+            waiting = *entries;
             Ok(go_on)
         })?;
         if go_on {
@@ -196,15 +194,14 @@ impl<'a> Tree<'a> {
     pub fn for_each_unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
         let (tries, mut position) = ([self.roots.tree, other.roots.tree], Position::At(0));
         while let Position::At(hash) = position {
-            let ((entries, count), next) = trie::unshared_entries_at(self.mem(), tries, hash)?;
-            let should_continue = count == 0 || self.visit_members(&entries[..count], visit)?;
-            position = if should_continue { next } else { Position::End };
+            let (entries, next) = trie::unshared_entries_at(self.mem(), tries, hash)?;
+            position = if self.visit_members(&entries, visit)? { next } else { Position::End };
         }
         Ok(())
     }
 
     /// Visits a leaf's members in hash order until `visit` returns `false`.
-    fn visit_members(&self, entries: &[Offset], visit: &mut Visit<'_, 'a>) -> Result<bool> {
+    fn visit_members(&self, entries: &trie::Leaf, visit: &mut Visit<'_, 'a>) -> Result<bool> {
         let mut go_on = true;
         self.view.visit_leaf(entries, 0, |record| {
             if go_on && self.is_visible(record) {
@@ -235,20 +232,23 @@ impl<'a> Tree<'a> {
             return self.random_by_scan(seed);
         }
         let bits = (self.roots.len / 4).max(1).ilog2();
+        let mut members = Vec::with_capacity(PLACES as usize);
         for attempt in 0..ATTEMPTS_MAX {
             // Mix the seed before adding the attempt number, or consecutive seeds would produce
             // overlapping sequences of draws.
             let draw = mix(mix(seed).wrapping_add(attempt));
             let window = if bits == 0 { 0 } else { draw >> (64 - bits) };
-            // Most draws miss, which is usually detectable without reading a member.
-            let most = self.members_at_most(window, bits)?;
-            if most <= PLACES && mix(draw) % PLACES >= most {
-                continue;
-            }
-            let mut members = Vec::with_capacity(PLACES as usize);
-            self.window(window, bits, &mut members)?;
+            let (first, last) = hash_range(window, bits);
+            members.clear();
+            visit_from(self.mem(), self.roots.tree, first, &mut |end, leaf| {
+                self.view.by_hash(leaf, first..=last, |member| {
+                    members.push(member);
+                    Ok(())
+                })?;
+                Ok(end != 0 && end <= last)
+            })?;
             let place = mix(draw) % PLACES.max(members.len() as u64);
-            if let Some(&(_, at)) = members.get(place as usize) {
+            if let Some(&at) = members.get(place as usize) {
                 let member = Record::read(self.mem(), at)?;
                 if self.is_visible(&member) {
                     return Ok(Some(member));
@@ -259,31 +259,6 @@ impl<'a> Tree<'a> {
             "a collection with fewer members than its recorded count",
             self.roots.tree,
         ))
-    }
-
-    /// Upper bound on the number of members whose hashes start with the `bits` bits of `window`.
-    fn members_at_most(&self, window: u64, bits: u32) -> Result<u64> {
-        let ((first, last), mut count) = (hash_range(window, bits), 0);
-        visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
-            count += entries.len() as u64;
-            Ok(end != 0 && end <= last)
-        })?;
-        Ok(count)
-    }
-
-    /// Appends the members whose top `bits` hash bits equal `window`, in hash order.
-    fn window(&self, window: u64, bits: u32, out: &mut Vec<(u64, Offset)>) -> Result<()> {
-        let (first, last) = hash_range(window, bits);
-        visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
-            let mut sorted = [(0, 0); trie::LEAF_ENTRIES];
-            for &(hash, at) in self.view.by_hash(entries, &mut sorted)? {
-                if (first..=last).contains(&hash) {
-                    out.push((hash, at));
-                }
-            }
-            Ok(end != 0 && end <= last)
-        })?;
-        Ok(())
     }
 }
 

@@ -90,15 +90,15 @@ fn unshared<'a>(
             continue;
         }
         let theirs = if may_share { other.trie_of(other_db, slot_id(slot)?)? } else { 0 };
-        let ((entries, count), next) = trie::unshared_entries_at(view.mem, [trie, theirs], hash)?;
-        if count > 0 {
-            let should_continue = view.visit_leaf(&entries[..count], hash, |own| {
+        let (entries, next) = trie::unshared_entries_at(view.mem, [trie, theirs], hash)?;
+        if !entries.is_empty() {
+            let should_continue = view.visit_leaf(&entries, hash, |own| {
                 match other.get(other_db, &other.key(&own.key()?))? {
                     Some(same) if may_share && same.at == own.at => Ok(true),
                     theirs => each(own, theirs.as_ref()),
                 }
             })?;
-            *steps = if should_continue { steps.saturating_sub(count as u64) } else { 0 };
+            *steps = if should_continue { steps.saturating_sub(entries.len() as u64) } else { 0 };
         }
         (slot, hash) = match next {
             Position::At(next) => (slot, next),

@@ -57,7 +57,7 @@ impl<'a> View<'a> {
         let mut gone: HashSet<Offset> = HashSet::new();
         if trie_before != 0 {
             visit_from(self.mem, trie_before, 0, &mut |_, entries| {
-                gone.extend(entries);
+                gone.extend(entries.iter());
                 Ok(true)
             })?;
         }
@@ -68,7 +68,7 @@ impl<'a> View<'a> {
         if trie != 0 {
             visit_from(self.mem, trie, 0, &mut |_, entries| {
                 self.mem.read_blocks_ahead(entries.iter().copied().filter(|it| !gone.contains(it)));
-                for &entry in entries {
+                for &entry in entries.iter() {
                     if !gone.remove(&entry) {
                         each(Change::Put(&Record::read(self.mem, entry)?))?;
                     }

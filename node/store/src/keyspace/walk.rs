@@ -4,13 +4,15 @@
 //! so it needs no server state, survives restarts and failovers, and keeps Redis's guarantee: a key
 //! present throughout a scan is returned.
 
+use std::ops::RangeInclusive;
+
 use super::client_cursor::PAGE_HASH_BITS;
 use super::{Cell, Db, Record, View};
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::{HEADER, root, slots};
-use crate::trie::{Position, entries, leaf_at, prefetch_leaves, prefetch_node, visit_from};
+use crate::trie::{Leaf, Position, entries, leaf_at, prefetch_leaves, prefetch_node, visit_from};
 
 /// Callback for each key or member; `false` stops the walk.
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
@@ -48,13 +50,20 @@ impl<'a> View<'a> {
     pub fn scan(&self, db: Db, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
         let (mut slot, mut from) = split_cursor(cursor);
         let (mut go_on, mut visited, mut covered) = (true, 0, AHEAD_KEYS_MIN);
-        while let Some((found, trie)) = self.next_slot(db, slot)? {
+        let mut next = self.next_slot(db, slot);
+        while let Some((found, trie)) = next? {
             if found != slot {
                 (slot, from) = (found, 0);
             }
             if !go_on {
                 return Ok(cursor_at(slot, 0));
             }
+            // A slot has few keys, so the scan would mostly wait for its nodes.
+            next = self.next_slot(db, slot + 1);
+            if let Ok(Some((_, following))) = next {
+                prefetch_node(self.mem, following);
+            }
+            prefetch_leaves(self.mem, trie, from);
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
                 visited += entries.len();
@@ -179,7 +188,7 @@ impl<'a> View<'a> {
                 prefetch_node(self.mem, ahead(4).unwrap_or(0));
             }
             let position = visit_from(self.mem, trie, from, &mut |_, entries| {
-                for &entry in entries {
+                for &entry in entries.iter() {
                     // Header, expiry time and a short key may span two cache lines.
                     self.mem.prefetch(entry);
                     self.mem.prefetch(entry + 47);
@@ -200,39 +209,33 @@ impl<'a> View<'a> {
     /// returned `false` for any of them.
     pub(crate) fn visit_leaf(
         &self,
-        entries: &[Offset],
+        leaf: &Leaf,
         from: u64,
         mut visit: impl FnMut(&Record<'a>) -> Result<bool>,
     ) -> Result<bool> {
-        let mut sorted = [(0, 0); LEAF_ENTRIES];
-        let sorted = self.by_hash(entries, &mut sorted)?;
-        let mut go_on = true;
-        for &(hash, entry) in sorted.iter() {
-            if hash >= from {
-                go_on &= visit(&Record::read(self.mem, entry)?)?;
-            }
-        }
-        Ok(go_on)
-    }
-
-    /// Returns a leaf's entries with their hashes, sorted by hash.
-    pub(crate) fn by_hash<'s>(
-        &self,
-        entries: &[Offset],
-        sorted: &'s mut [(u64, Offset); LEAF_ENTRIES],
-    ) -> Result<&'s [(u64, Offset)]> {
-        for &entry in entries {
+        for &entry in leaf.iter() {
             self.mem.prefetch(entry);
             self.mem.prefetch(entry + 64);
         }
-        self.mem.read_blocks_ahead(entries.iter().copied());
-        for (place, &entry) in sorted.iter_mut().zip(entries) {
-            let record = Record::read(self.mem, entry)?;
-            *place = (record.key_hash(&self.hash_key), entry);
-        }
-        let sorted = &mut sorted[..entries.len()];
-        sorted.sort_unstable();
-        Ok(sorted)
+        self.mem.read_blocks_ahead(leaf.iter().copied());
+        let mut go_on = true;
+        self.by_hash(leaf, from..=u64::MAX, |entry| {
+            go_on &= visit(&Record::read_inlined(self.mem, entry)?)?;
+            Ok(())
+        })?;
+        Ok(go_on)
+    }
+
+    /// Visits the entries of a leaf that have these hashes, in hash order.
+    #[inline]
+    pub(crate) fn by_hash(
+        &self,
+        leaf: &Leaf,
+        hashes: RangeInclusive<u64>,
+        visit: impl FnMut(Offset) -> Result<()>,
+    ) -> Result<()> {
+        let hash_of = |entry| Ok(Record::read(self.mem, entry)?.key_hash(&self.hash_key));
+        leaf.visit_in_order(self.mem, hashes, hash_of, visit)
     }
 
     /// Returns the first non-empty slot at or after `slot`, and its trie.
@@ -308,8 +311,11 @@ impl<'a> View<'a> {
                 rank -= entries.len();
                 return Ok(true);
             }
-            let mut sorted = [(0, 0); LEAF_ENTRIES];
-            chosen = Some(self.by_hash(entries, &mut sorted)?[rank].1);
+            let mut ranks = 0..;
+            self.by_hash(entries, 0..=u64::MAX, |entry| {
+                chosen = chosen.or((ranks.next() == Some(rank)).then_some(entry));
+                Ok(())
+            })?;
             Ok(false)
         })?;
         match chosen {

@@ -7,10 +7,12 @@
 //! read the key.
 
 pub(crate) mod earliest_expiry;
+mod leaf;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub use leaf::Leaf;
 pub use walk::{Node, Position, node, visit_from};
 pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_entries_at};
 

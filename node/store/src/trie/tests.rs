@@ -25,15 +25,12 @@ fn hash(rng: &mut Rng) -> u64 {
     if shared == 0 { tail } else { prefix >> (64 - shared) << (64 - shared) | tail >> shared }
 }
 
-fn all(heap: &Heap, root: Cell) -> Vec<u64> {
-    let mut seen = Vec::new();
+fn within(heap: &Heap, root: Cell, (first, last): (u64, u64)) -> Vec<u64> {
+    let (mut seen, hash_of) = (Vec::new(), |entry| ByHash(0).hash_of(&heap.mem, entry));
     let trie = heap.get(root).unwrap();
-    let end = visit_from(&heap.mem, trie, 0, &mut |_, entries| {
-        let mut leaf: Vec<u64> =
-            entries.iter().map(|&entry| heap.mem.word(entry + HEADER as u64).unwrap()).collect();
-        leaf.sort_unstable();
-        seen.extend(leaf);
-        Ok(true)
+    let end = visit_from(&heap.mem, trie, first, &mut |_, leaf| {
+        let visit = |entry| hash_of(entry).map(|hash| seen.push(hash));
+        leaf.visit_in_order(&heap.mem, first..=last, hash_of, visit).map(|()| true)
     });
     assert_eq!(end.unwrap(), Position::End);
     seen
@@ -71,7 +68,12 @@ fn random_tries_agree_with_a_map() {
             let found = find(&heap.mem, heap.get(root).unwrap(), hash, &ByHash(hash)).unwrap();
             assert_eq!(found, Some(entry), "seed {seed}");
         }
-        assert_eq!(all(&heap, root), model.keys().copied().collect::<Vec<_>>(), "seed {seed}");
+        let mut bound = || hash(&mut rng).wrapping_add(rng.below(3)).wrapping_sub(1);
+        let drawn = [(); 20].map(|()| (bound(), bound())).map(|(a, b)| (a.min(b), a.max(b)));
+        for (first, last) in drawn.into_iter().chain([(0, u64::MAX)]) {
+            let wanted = Vec::from_iter(model.range(first..=last).map(|(hash, _)| *hash));
+            assert_eq!(within(&heap, root, (first, last)), wanted, "seed {seed}");
+        }
         for hash in model.into_keys() {
             assert!(remove(&mut heap, root, hash, &ByHash(hash)).unwrap().is_some());
         }

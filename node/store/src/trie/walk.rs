@@ -1,6 +1,6 @@
 //! Trie traversal, in hash order or node by node.
 
-use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words};
+use super::{HASH_BITS, Leaf, Pointer, directory_word, index_in, leaf_words};
 use crate::error::Result;
 use crate::heap::{Offset, expect};
 use crate::layout::pool::trie::{LEAF_ENTRIES, LEAF_LEN, directory_len};
@@ -29,15 +29,15 @@ pub fn visit_from(
     mem: &Mem,
     root: u64,
     from: u64,
-    visit: &mut dyn FnMut(u64, &[Offset]) -> Result<bool>,
+    visit: &mut dyn FnMut(u64, &Leaf) -> Result<bool>,
 ) -> Result<Position> {
     let mut hash = from;
     loop {
-        let (leaf, next) = leaf_at(mem, root, hash, |_| {})?;
+        let (leaf, depth) = locate(mem, root, hash, |_| true)?;
+        let next = position_after(hash, depth);
         if let Some(leaf) = leaf {
-            let (entries, count) = entries(mem, leaf)?;
             let end = if let Position::At(next) = next { next } else { 0 };
-            if !visit(end, &entries[..count])? {
+            if !visit(end, &Leaf::read(mem, leaf, (hash, depth), |_| true)?)? {
                 return Ok(next);
             }
         }
@@ -90,7 +90,7 @@ pub(crate) fn prefetch_node(mem: &Mem, pointer: u64) {
     mem.prefetch((pointer & OFFSET_MASK) + 64);
 }
 
-/// Returns the [`entries`] of the leaf at `hash` that `other`'s leaf lacks, and the position after
+/// Returns the entries of the leaf at `hash` that `other`'s leaf lacks, and the position after
 /// the leaf. A subtree shared with `other` has none, and is skipped as a whole. Where the leaves
 /// cover different ranges, some shared entries remain.
 ///
@@ -100,7 +100,7 @@ pub(crate) fn unshared_entries_at(
     mem: &Mem,
     [root, other]: [u64; 2],
     hash: u64,
-) -> Result<(([Offset; LEAF_ENTRIES], usize), Position)> {
+) -> Result<(Leaf, Position)> {
     // Record the nodes on the other trie's path. A shared node has the same depth in both tries.
     // Sharing deeper than 12 levels may be missed, which is harmless.
     let (mut theirs, mut level) = ([0; 12], 0);
@@ -114,17 +114,12 @@ pub(crate) fn unshared_entries_at(
         is_shared = theirs.contains(&at);
         !is_shared
     })?;
-    let (mut unshared, mut count) = ([0; LEAF_ENTRIES], 0);
+    let mut unshared = Leaf::default();
     if let Some(leaf) = leaf.filter(|_| !is_shared) {
-        let (known, known_count) =
-            their_leaf.map_or(Ok(Default::default()), |it| entries(mem, it))?;
-        let own = leaf_words(mem, leaf)?.map(|word| word & OFFSET_MASK);
-        for entry in own.filter(|entry| !known[..known_count].contains(entry)) {
-            unshared[count] = entry;
-            count += 1;
-        }
+        let (known, count) = their_leaf.map_or(Ok(Default::default()), |it| entries(mem, it))?;
+        unshared = Leaf::read(mem, leaf, (hash, depth), |entry| !known[..count].contains(&entry))?;
     }
-    Ok(((unshared, count), position_after(hash, depth)))
+    Ok((unshared, position_after(hash, depth)))
 }
 
 /// The position after all hashes that share `depth` bits with `hash`.
