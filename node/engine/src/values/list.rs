@@ -233,6 +233,19 @@ impl ListEdit<'_, '_> {
         self.insert(place, element)
     }
 
+    /// Pushes each element in turn onto the given end.
+    #[inline]
+    pub(crate) fn push_all<'e>(
+        &mut self,
+        end: End,
+        mut elements: impl ExactSizeIterator<Item = &'e [u8]> + Clone,
+    ) -> Result<(), EditError> {
+        match self {
+            ListEdit::Packed { .. } => elements.try_for_each(|element| self.push(end, element)),
+            ListEdit::Tree(edit) => Ok(edit.list_push_all(end == End::Left, elements)?),
+        }
+    }
+
     /// Inserts an element at index `place`, which may equal the length.
     #[inline]
     pub(crate) fn insert(&mut self, place: u64, element: &[u8]) -> Result<(), EditError> {

@@ -2,6 +2,7 @@
 
 use super::{Edit, Tree};
 use crate::blob::Value;
+use crate::btree::Side;
 use crate::error::Result;
 use crate::keyspace::{DropList, Key};
 use crate::layout::pool::{dropped, list as layout};
@@ -112,6 +113,35 @@ impl Edit<'_> {
             if index < len { list.insert(index, item) } else { list.push(len, item) }
         })?;
         self.len += 1;
+        Ok(())
+    }
+
+    /// Pushes each element in turn, at the front or at the back.
+    ///
+    /// # Errors
+    /// As [`Edit::list_push_back`].
+    #[inline]
+    pub fn list_push_all<'e>(
+        &mut self,
+        is_front: bool,
+        mut elements: impl ExactSizeIterator<Item = &'e [u8]> + Clone,
+    ) -> Result<()> {
+        /// Fewer elements are quicker to push one by one.
+        const FILLING_MIN: usize = 3;
+        let side = if is_front { Side::Before } else { Side::After };
+        while let Some(element) = elements.next() {
+            self.list_insert(if is_front { 0 } else { self.len }, element)?;
+            if elements.len() >= FILLING_MIN {
+                let small =
+                    elements.clone().take_while(|it| it.len() <= layout::COMPACT_INLINE_MAX);
+                let (len, mut count) = (self.len, 0);
+                self.change_list(ListPart::Elements, |list| {
+                    list.fill(len, side, small).map(|filled| count = filled)
+                })?;
+                self.len += count;
+                elements.by_ref().take(count as usize).for_each(drop);
+            }
+        }
         Ok(())
     }
 

@@ -16,6 +16,11 @@ fn middle_bytes(len: [u8; 2]) -> usize {
     usize::from(u16::from_le_bytes(len)) + 6
 }
 
+/// Encoded size of an element that is stored in its chunk.
+pub(crate) fn inline_bytes(element: &[u8]) -> u64 {
+    element.len() as u64 + if element.len() < layout::MIDDLE as usize { 2 } else { 6 }
+}
+
 /// An element as a chunk holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Item<'a> {
@@ -183,7 +188,7 @@ impl Chunk {
     }
 
     /// Returns the free bytes before and after the elements.
-    fn free_bytes(&self) -> (u64, u64) {
+    pub fn free_bytes(&self) -> (u64, u64) {
         (self.start - layout::BODY as u64, self.len as u64 - self.start - self.sum.bytes)
     }
 

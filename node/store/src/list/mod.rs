@@ -26,7 +26,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
 use crate::layout::pool::{OFFSET_MASK, list as layout};
 use crate::persist::Mem;
-use chunk::encode;
+use chunk::{encode, inline_bytes};
 use std::ops::Range;
 
 /// Pointers to chunks, in order.
@@ -331,6 +331,38 @@ impl<'h> List<'h> {
     /// Appends an element to a list of `len` elements.
     pub fn push(&mut self, len: u64, item: Item<'_>) -> Result<()> {
         self.add(item, |list, new, sum| list.insert_encoded(len, Place::AfterLast, new, sum))
+    }
+
+    /// Pushes as many `elements` as fit in the free space at one end of a list of `len` elements, in
+    /// one step. Returns their number.
+    pub fn fill<'e>(
+        &mut self,
+        len: u64,
+        side: Side,
+        elements: impl Iterator<Item = &'e [u8]>,
+    ) -> Result<u64> {
+        let is_front = matches!(side, Side::Before);
+        let index = if is_front { 0 } else { len.saturating_sub(1) };
+        let (chunk, _) = self.chunk_at(index)?;
+        let (before, after) = chunk.free_bytes();
+        let mut left = Some(if is_front { before } else { after });
+        let mut fitting = Vec::from_iter(elements.take_while(|element| {
+            left = left.and_then(|left| left.checked_sub(inline_bytes(element)));
+            left.is_some()
+        }));
+        if fitting.is_empty() {
+            return Ok(0);
+        }
+        if is_front {
+            fitting.reverse();
+        }
+        let (mut new, mut sum) = (Vec::with_capacity(chunk.len), Sum::default());
+        for element in fitting {
+            sum.add(encode(&self.heap.mem, Item::Inline(element), &mut new)?);
+        }
+        self.bytes += content_bytes(sum);
+        let at = if is_front { 0 } else { chunk.sum.bytes as usize };
+        self.splice(index, at..at, Sum::default(), &new, sum).map(|()| sum.count)
     }
 
     /// Encodes an element, and has `insert` place it.

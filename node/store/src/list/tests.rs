@@ -106,6 +106,16 @@ fn random_lists_agree_with_a_vector() {
                     });
                     model.insert(len as usize - 1, element);
                 }
+                n if n < growing && len > 0 && rng.below(8) == 0 => {
+                    let mut more = Vec::from_iter((0..rng.below(30)).map(|_| element(&mut rng)));
+                    more.retain(|element| element.len() <= layout::INLINE_MAX);
+                    let (side, mut count) = (if at == 0 { Side::Before } else { Side::After }, 0);
+                    let elements = more.iter().map(Vec::as_slice);
+                    lists.change(|list| count = list.fill(len, side, elements).unwrap());
+                    for element in more.drain(..count as usize) {
+                        model.insert(if at == 0 { 0 } else { model.len() }, element);
+                    }
+                }
                 n if n < growing => {
                     let element = element(&mut rng);
                     lists.put(&element, |list, item| list.insert(index, item).unwrap());

@@ -46,9 +46,7 @@ fn push(cx: &mut WriteContext<'_>, argv: Argv<'_>, end: End, w: &mut Writer<'_>)
     let len =
         cx.change_list(&cx.key(&argv[1]), cost_of(elements()), |list: &mut ListEdit<'_, '_>| {
             list.before_grow(limit, count, bytes)?;
-            for element in elements() {
-                list.push(end, element)?;
-            }
+            list.push_all(end, elements())?;
             Ok(list.len())
         })?;
     w.int(len as i64);
