@@ -73,10 +73,7 @@ pub(super) fn pfmerge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         if is_dense {
             sketch.make_dense();
         }
-        let held = registers.iter().enumerate().filter(|(_, value)| **value > 0);
-        held.for_each(|(index, value)| {
-            sketch.raise(index, *value);
-        });
+        sketch.raise_all(&registers);
         sketch.invalidate_count();
         true
     })?;

@@ -28,6 +28,10 @@ impl Histogram {
         self.0[usize::from(value & 0x3f)] += registers as u32;
     }
 
+    pub(super) fn sum(parts: &[Histogram]) -> Histogram {
+        Histogram(std::array::from_fn(|value| parts.iter().map(|part| part.0[value]).sum()))
+    }
+
     /// Returns the estimated cardinality.
     pub(super) fn estimate(&self) -> u64 {
         let all = REGISTERS as f64;

@@ -22,6 +22,7 @@ use cairn_store::{Record, Value};
 use self::estimate::Histogram;
 pub(crate) use self::self_test::check;
 pub(crate) use self::sparse::Run;
+use self::sparse::SearchStart;
 use super::string;
 use crate::base::failure::{Failure, Outcome};
 
@@ -122,12 +123,15 @@ impl<'a> Sketch<'a> {
             }
             return;
         }
-        for &[a, b, c] in rest.as_chunks().0 {
-            let four = u32::from_le_bytes([a, b, c, 0]);
-            for shift in [0, 6, 12, 18] {
-                show(Run { value: (four >> shift) as u8 & 0x3f, len: 1 });
-            }
-        }
+        self.unpacked().into_iter().for_each(|value| show(Run { value, len: 1 }));
+    }
+
+    /// Returns the registers of a dense sketch.
+    fn unpacked(&self) -> Registers {
+        let (mut registers, packed) = ([0; REGISTERS], self.0[HEADER_BYTES..].as_chunks().0);
+        let groups = registers.as_chunks_mut().0.iter_mut();
+        groups.zip(packed).for_each(|(eight, six)| *eight = unpack(*six));
+        registers
     }
 
     /// Returns the estimated cardinality.
@@ -135,6 +139,9 @@ impl<'a> Sketch<'a> {
         if self.0[STALE_AT] & STALE == 0 {
             let count = self.0[COUNT_AT..HEADER_BYTES].iter().rev();
             return count.fold(0, |count, byte| count << 8 | u64::from(*byte));
+        }
+        if self.is_dense() {
+            return count_of(&self.unpacked());
         }
         let mut histogram = Histogram::default();
         self.for_each(|run| histogram.add(run.value, run.len));
@@ -162,9 +169,26 @@ impl<'a> Sketch<'a> {
     }
 
     /// Raises a register to at least `value`, and returns whether it changed.
-    pub(crate) fn raise(&mut self, index: usize, value: u8) -> bool {
+    fn raise(&mut self, index: usize, value: u8) -> bool {
+        self.raise_from(&mut { SearchStart::FIRST }, index, value)
+    }
+
+    /// Raises all registers to at least these values.
+    pub(crate) fn raise_all(&mut self, registers: &Registers) {
+        let (mut start, mut held) = (SearchStart::FIRST, registers.iter().enumerate());
+        while !self.is_dense() {
+            let Some((index, value)) = held.find(|(_, value)| **value > 0) else { return };
+            self.raise_from(&mut start, index, *value);
+        }
+        let mut all = *registers;
+        self.merge_into(&mut all);
+        let packed = self.0.to_mut()[HEADER_BYTES..].as_chunks_mut().0;
+        packed.iter_mut().zip(all.as_chunks().0).for_each(|(six, eight)| *six = pack(*eight));
+    }
+
+    fn raise_from(&mut self, start: &mut SearchStart, index: usize, value: u8) -> bool {
         if !self.is_dense() {
-            match sparse::raise(&self.0, index, value) {
+            match sparse::raise(&self.0, start, index, value) {
                 sparse::RaiseResult::Unchanged => return false,
                 sparse::RaiseResult::To(edit) => {
                     edit.apply(self.0.to_mut());
@@ -207,10 +231,16 @@ impl<'a> Sketch<'a> {
 
     /// Merges into `registers`, taking the maximum of each.
     pub(crate) fn merge_into(&self, registers: &mut Registers) {
+        if self.is_dense() {
+            let own = self.unpacked();
+            return registers.iter_mut().zip(&own).for_each(|(it, own)| *it = (*own).max(*it));
+        }
         let mut index = 0;
         self.for_each(|run| {
-            let covered = &mut registers[index..index + run.len];
-            covered.iter_mut().for_each(|register| *register = run.value.max(*register));
+            if run.value > 0 {
+                let covered = &mut registers[index..index + run.len];
+                covered.iter_mut().for_each(|register| *register = run.value.max(*register));
+            }
             index += run.len;
         });
     }
@@ -218,9 +248,28 @@ impl<'a> Sketch<'a> {
 
 /// Returns the estimated cardinality of merged registers.
 pub(crate) fn count_of(registers: &Registers) -> u64 {
-    let mut histogram = Histogram::default();
-    registers.iter().for_each(|value| histogram.add(*value, 1));
-    histogram.estimate()
+    // Neighbors are often equal, and each addition to one histogram would wait for the last.
+    let mut histograms: [Histogram; 8] = Default::default();
+    for values in registers.as_chunks::<8>().0 {
+        histograms.iter_mut().zip(values).for_each(|(histogram, value)| histogram.add(*value, 1));
+    }
+    Histogram::sum(&histograms).estimate()
+}
+
+/// Spreads eight registers of six bits over a byte each.
+fn unpack([a, b, c, d, e, f]: [u8; 6]) -> [u8; 8] {
+    let word = u64::from_le_bytes([a, b, c, 0, d, e, f, 0]);
+    let word = word & 0x0000_0fff_0000_0fff | (word & 0x00ff_f000_00ff_f000) << 4;
+    (word & 0x003f_003f_003f_003f | (word & 0x0fc0_0fc0_0fc0_0fc0) << 2).to_le_bytes()
+}
+
+/// The inverse of [`unpack`].
+fn pack(registers: [u8; 8]) -> [u8; 6] {
+    let word = u64::from_le_bytes(registers);
+    let word = word & 0x003f_003f_003f_003f | word >> 2 & 0x0fc0_0fc0_0fc0_0fc0;
+    let word = word & 0x0000_0fff_0000_0fff | word >> 4 & 0x00ff_f000_00ff_f000;
+    let [a, b, c, _, d, e, f, _] = word.to_le_bytes();
+    [a, b, c, d, e, f]
 }
 
 /// Returns a register's byte offset and shift. Four registers share three bytes, lowest bits first.
@@ -289,6 +338,30 @@ mod tests {
         }
         assert!((1000..3000).contains(&was_sparse), "{was_sparse}");
         assert_eq!(sketch.0.len(), DENSE_BYTES);
+    }
+
+    #[test]
+    fn a_merge_has_the_bytes_of_raising_each_register() {
+        let sketch_of = |numbers: std::ops::Range<u32>, spread: usize| {
+            let mut sketch = Sketch::new();
+            for (index, rank) in numbers.map(|n| index_and_rank(&n.to_le_bytes())) {
+                sketch.raise(index % spread, rank);
+            }
+            sketch
+        };
+        let cases = [(0, 900), (40, 60), (300, 300), (900, 900), (100, 9000), (9000, 9000)];
+        // Crowded registers make runs that join.
+        for ((own, other), spread) in cases.into_iter().flat_map(|it| [(it, 400), (it, REGISTERS)])
+        {
+            let (mut merged, mut all) = (sketch_of(0..own, spread), [0; REGISTERS]);
+            sketch_of(own..own + other, spread).merge_into(&mut all);
+            let mut wanted = merged.clone();
+            for (index, value) in all.iter().enumerate().filter(|(_, value)| **value > 0) {
+                wanted.raise(index, *value);
+            }
+            merged.raise_all(&all);
+            assert_eq!(merged.0, wanted.0, "{own} and {other} in {spread}");
+        }
     }
 
     #[test]

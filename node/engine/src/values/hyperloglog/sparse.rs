@@ -84,17 +84,39 @@ pub(super) struct Edit {
     before: usize,
 }
 
-/// Plans raising a register of a sparse sketch to `value`.
-pub(super) fn raise(sketch: &[u8], index: usize, value: u8) -> RaiseResult {
+/// A run at which the search for a register can begin.
+#[derive(Clone, Copy)]
+pub(super) struct SearchStart {
+    at: usize,
+    /// The index of its first register.
+    first: usize,
+}
+
+impl SearchStart {
+    pub(super) const FIRST: SearchStart = SearchStart { at: HEADER_BYTES, first: 0 };
+}
+
+/// Plans raising a register of a sparse sketch to `value`. Afterwards, `start` is valid for any
+/// later register, whether or not the edit is applied.
+pub(super) fn raise(
+    sketch: &[u8],
+    start: &mut SearchStart,
+    index: usize,
+    value: u8,
+) -> RaiseResult {
     if value > VALUE_MAX {
         return RaiseResult::NeedsDense;
     }
-    let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
+    let (mut before, mut at, mut first) = (start.at, start.at, start.first);
     let (run, replaced) = loop {
         // A valid sketch covers every register.
         let Some((run, len)) = Run::first_of(&sketch[at..]) else { return RaiseResult::Unchanged };
         if index < first + run.len {
             break (run, len);
+        }
+        // An edit needs the preceding run, so `start` must not be able to grow beyond `index`.
+        if first + VALUES_MAX <= index {
+            *start = SearchStart { at, first };
         }
         (before, at, first) = (at, at + len, first + run.len);
     };
