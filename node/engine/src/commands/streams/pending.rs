@@ -143,6 +143,8 @@ fn list(
     let max = consumer.map_or(group.pending, |consumer| consumer.pending);
     cx.check_element_budget(if filter.idle_ms > 0 { max } else { max.min(filter.count) })?;
     let (mut found, mut left) = (DeferredArray::new(w), filter.count);
+    // Neighbors were usually delivered together.
+    let mut owner = (NO_CONSUMER, &b""[..]);
     let mut show = |id: StreamId, known| {
         if left == 0 || id > filter.last {
             return Ok(false);
@@ -160,7 +162,10 @@ fn list(
             let mut w = found.next();
             w.array(4);
             id.reply(&mut w);
-            w.bulk(groups.name_of(group.number, pending.consumer)?);
+            if owner.0 != pending.consumer {
+                owner = (pending.consumer, groups.name_of(group.number, pending.consumer)?);
+            }
+            w.bulk(owner.1);
             // An entry released by XNACK has no idle time.
             w.int(if pending.consumer == NO_CONSUMER { -1 } else { idle_ms as i64 });
             w.int(clamp_deliveries(pending.deliveries));
