@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use cairn_store::{Result, Value};
+use fearless_simd::{Level, dispatch};
 
 /// Bytes that a search reads between checks for a result.
 const SCAN_CHUNK_BYTES: u64 = 256 << 10;
@@ -29,8 +30,8 @@ pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
         return Ok(0);
     }
     let bytes = bytes_of(bits);
-    let mut ones = 0;
-    value.read(bytes.clone(), |chunk| ones += ones_in(chunk))?;
+    let (mut ones, level) = (0, Level::new());
+    value.read(bytes.clone(), |chunk| ones += dispatch!(level, _simd => ones_in(chunk)))?;
     // Subtract the bits of the first and last byte that are outside the range.
     let before = !(0xff >> (bits.start % 8));
     let behind = !(0xff00 >> ((bits.end + 7) % 8 + 1)) as u8;
@@ -39,6 +40,8 @@ pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
     Ok(ones - u64::from(first.count_ones() + last.count_ones()))
 }
 
+// Inlining compiles this for the instruction set that `dispatch!` has chosen.
+#[inline(always)]
 fn ones_in(chunk: &[u8]) -> u64 {
     let (words, rest) = chunk.as_chunks();
     let of_words = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones()));

@@ -1,18 +1,17 @@
 //! Redis's CRC-64.
 
-use crc::{CRC_64_REDIS, Crc, Digest, Table};
-
-static REDIS: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+use crc_fast::CrcAlgorithm::Crc64Redis;
+use crc_fast::Digest;
 
 /// An incremental checksum.
 #[derive(Clone)]
-pub struct Crc64(Digest<'static, u64, Table<16>>);
+pub struct Crc64(Digest);
 
 impl Crc64 {
     /// Returns the checksum of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> u64 {
-        REDIS.checksum(bytes)
+        crc_fast::checksum(Crc64Redis, bytes)
     }
 
     /// Updates the checksum.
@@ -23,13 +22,13 @@ impl Crc64 {
     /// Returns the checksum of the bytes added so far.
     #[must_use]
     pub fn value(&self) -> u64 {
-        self.0.clone().finalize()
+        self.0.finalize()
     }
 }
 
 impl Default for Crc64 {
     fn default() -> Crc64 {
-        Crc64(REDIS.digest())
+        Crc64(Digest::new(Crc64Redis))
     }
 }
 
