@@ -54,16 +54,12 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     disk_space(path).map(|space| space.free_bytes)
 }
 
-/// Returns this process's resident set size, or 0 if unknown.
-pub fn resident_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    meminfo_bytes(&status, "VmRSS:").unwrap_or(0)
-}
-
-/// Returns this process's resident anonymous memory, or 0 if unknown.
-pub fn anonymous_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    meminfo_bytes(&status, "RssAnon:").unwrap_or(0)
+/// Returns this process's resident memory and the anonymous part of it, or zeros if unknown.
+pub fn resident_bytes() -> (u64, u64) {
+    let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = |at| statm.split(' ').nth(at).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let [all, mapped] = [1, 2].map(|at| pages(at) * rustix::param::page_size() as u64);
+    (all, all.saturating_sub(mapped))
 }
 
 /// Returns this process's user and system CPU time.
@@ -202,7 +198,7 @@ mod tests {
 
     #[test]
     fn host_information_is_available() {
-        assert!(resident_bytes() > 0);
+        assert!(matches!(resident_bytes(), (all, anonymous @ 1..) if anonymous < all));
         assert!(free_bytes(Path::new("/")).is_ok());
         assert!(free_bytes(Path::new("/no/such/folder")).is_err());
         assert!(cores() >= 1);

@@ -9,8 +9,8 @@
 //! than a plain counter.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -197,7 +197,9 @@ struct PerCommand {
 #[derive(Debug)]
 pub struct ThreadMetrics {
     counters: Counters,
-    commands: Box<[PerCommand]>,
+    command_count: usize,
+    /// Most threads record no commands, so totals need not read theirs.
+    commands: OnceLock<Box<[PerCommand]>>,
     read_holds: Histogram,
     write_holds: Histogram,
     waits: Histogram,
@@ -213,12 +215,19 @@ impl ThreadMetrics {
     fn new(commands: usize) -> ThreadMetrics {
         ThreadMetrics {
             counters: Counters::default(),
-            commands: (0..commands).map(|_| PerCommand::default()).collect(),
+            command_count: commands,
+            commands: OnceLock::new(),
             read_holds: Histogram::default(),
             write_holds: Histogram::default(),
             waits: Histogram::default(),
             disk_waits: Histogram::default(),
         }
+    }
+
+    #[inline]
+    fn command_at(&self, row: usize) -> Option<&PerCommand> {
+        let all = || (0..self.command_count).map(|_| PerCommand::default()).collect();
+        self.commands.get_or_init(all).get(row)
     }
 
     /// Adds `by` to a counter.
@@ -228,7 +237,7 @@ impl ThreadMetrics {
 
     /// Records one call, lasting `nanos`, of the command at index `row` of the command table.
     pub fn command(&self, row: usize, nanos: u64) {
-        if let Some(command) = self.commands.get(row) {
+        if let Some(command) = self.command_at(row) {
             bump(&command.calls[command_bucket(nanos)], 1);
             bump(&command.nanos, nanos);
         }
@@ -236,14 +245,14 @@ impl ThreadMetrics {
 
     /// Counts a call rejected before execution (arguments, permission, wrong shard, out of space).
     pub fn command_rejected(&self, row: usize) {
-        if let Some(command) = self.commands.get(row) {
+        if let Some(command) = self.command_at(row) {
             bump(&command.rejected, 1);
         }
     }
 
     /// Counts a call that ran and returned an error.
     pub fn command_failed(&self, row: usize) {
-        if let Some(command) = self.commands.get(row) {
+        if let Some(command) = self.command_at(row) {
             bump(&command.failed, 1);
         }
     }
@@ -565,7 +574,9 @@ fn add_thread_metrics(totals: &mut Totals, shard: &ThreadMetrics) {
     for counter in Counter::ALL {
         totals.counters[*counter as usize] += read(shard.counters.cell(*counter));
     }
-    for (total, command) in totals.commands.iter_mut().zip(&shard.commands) {
+    for (total, command) in
+        totals.commands.iter_mut().zip(shard.commands.get().into_iter().flatten())
+    {
         for (bucket, cell) in total.buckets.iter_mut().zip(&command.calls) {
             let calls = read(cell);
             *bucket += calls;

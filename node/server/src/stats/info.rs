@@ -4,8 +4,8 @@
 //! Cairn's own fields are in the sections `Artifacts` and `Cairn`.
 
 use std::fmt::Write;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use cairn_acl::user::User;
@@ -223,11 +223,16 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
     let settings = shared.config.get();
     let (identity, raft) = (&shared.identity, shared.first_replica().status());
     let certificate = shared.certificate.as_deref();
+    // Reading these each time would be half of the cost.
+    static MACHINE: LazyLock<(String, String, u64)> =
+        LazyLock::new(|| (host::os(), executable(), host::memory_bytes().unwrap_or(0)));
+    let (os, executable, system_memory) = MACHINE.clone();
+    let (used_memory_rss, anonymous_bytes) = host::resident_bytes();
     let mut snapshot = Snapshot {
         run_id: identity.run_id.clone(),
         replication_id: identity.replication_id.clone(),
-        os: host::os(),
-        executable: executable(),
+        os,
+        executable,
         config_file: settings
             .config_file
             .as_ref()
@@ -272,9 +277,9 @@ pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
             .iter()
             .map(|shard| shard.remote_watch_count())
             .sum::<usize>() as u64,
-        used_memory_rss: host::resident_bytes(),
-        anonymous_bytes: host::anonymous_bytes(),
-        system_memory: host::memory_bytes().unwrap_or(0),
+        used_memory_rss,
+        anonymous_bytes,
+        system_memory,
         maxmemory_policy: settings.maxmemory_policy.name(),
         totals: shared.metrics.totals(),
         rates: shared.metrics.instantaneous(),
