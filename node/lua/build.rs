@@ -7,6 +7,7 @@
 //!   count hook, which may abort it.
 //! - `compare.h`. Strings are compared by `memcmp`. Lua calls `strcoll` for each zero byte, which takes milliseconds.
 //! - `parse_integer.h`. Short integers are parsed without `strtod`, which `tonumber` calls twice for each.
+//! - `format_integer.h`. Positive integers are formatted without `sprintf`, as in `"user:" .. id`.
 //!
 //! `lua-src` reveals its source directory only to the C compiler. So this program runs itself as a child that starts
 //! `lua-src`'s build, and again as that build's compiler, which records the path and compiles nothing.
@@ -27,7 +28,7 @@ enum Edit {
     Replace { from: &'static str, until: &'static str, text: &'static str },
 }
 
-const EDITS: [(&str, Edit); 8] = [
+const EDITS: [(&str, Edit); 10] = [
     ("lstring.c", Edit::Insert { before: "TString *luaS_newlstr", text: "#include \"hash.h\"\n" }),
     (
         "lstring.c",
@@ -59,6 +60,14 @@ const EDITS: [(&str, Edit); 8] = [
             until: "int luaV_lessthan",
             text: "#include \"compare.h\"\n",
         },
+    ),
+    (
+        "lvm.c",
+        Edit::Replace { from: "lua_number2str", until: "(s, n);", text: "cairn_format_number" },
+    ),
+    (
+        "lvm.c",
+        Edit::Insert { before: "int luaV_tostring", text: "#include \"format_integer.h\"\n" },
     ),
 ];
 

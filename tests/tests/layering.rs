@@ -119,18 +119,21 @@ fn tests_of_one_crate_use_the_libraries_of_the_workspace() {
 }
 
 #[test]
-fn unsafe_code_is_confined_to_the_store_and_the_clients_mapping() {
+fn unsafe_code_is_confined_to_the_store_and_two_modules() {
     let client = sources("client/src");
     let forbidding =
         uses_of(&client, r#"#![cfg_attr(not(feature = "mmap"), forbid(unsafe_code))]"#);
     assert!(forbidding.iter().any(|it| it.contains("src/lib.rs")), "the client allows unsafe code");
     let uses = uses_of(&client, "unsafe ");
     assert!(matches!(&uses[..], [only] if only.contains("src/mapping.rs")), "{uses:#?}");
+    let lua = sources("node/lua/src");
+    assert!(uses_of(&lua, "#![deny(unsafe_code)]").iter().any(|it| it.contains("src/lib.rs")));
+    let uses = uses_of(&lua, "unsafe ");
+    assert!(uses.iter().all(|it| it.contains("src/stack_arguments.rs")), "{uses:#?}");
     let others = [
         "protocol/src",
         "client/embeddings/src",
         "client/tools/src",
-        "node/lua/src",
         "node/engine/src",
         "tests/src",
         "tests/sim/src",
@@ -140,7 +143,7 @@ fn unsafe_code_is_confined_to_the_store_and_the_clients_mapping() {
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{dir}/lib.rs must forbid unsafe code");
         assert_eq!(uses_of(&sources(dir), "unsafe {"), Vec::<String>::new());
     }
-    for (path, text) in sources("node/store/src") {
+    for (path, text) in sources("node/store/src").into_iter().chain(lua) {
         let unsafe_blocks = code_lines(&text).filter(|(_, line)| line.contains("unsafe {")).count();
         let reasons = text.matches("SAFETY:").count();
         assert!(reasons >= unsafe_blocks, "{}: an unsafe block without its reason", path.display());

@@ -14,6 +14,7 @@ use super::errors::Thrown;
 use super::native::Call;
 use super::redis::{Arguments, error_text};
 use super::reply::to_lua;
+use super::stack_arguments::StackArguments;
 
 /// The capacity that each buffer keeps from one run to the next.
 const RETAINED_BUFFER_BYTES: usize = 64 << 10;
@@ -67,7 +68,7 @@ pub(super) fn with_current<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua
 }
 
 /// Implements `redis.call` if `raise` is set, and `redis.pcall` otherwise.
-pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
+pub(super) fn command(call: &Call<'_, StackArguments>, raise: bool) -> mlua::Result<Value> {
     let Call { lua, context, args } = call;
     LENT.with(|HostScope(host, Buffers { arguments, reply })| {
         if let Err(error) = arguments.fill(args, context) {

@@ -9,7 +9,7 @@
 //! `cjson` settings outlive a script, and only for the same user.
 //!
 //! Its tests need commands to call, so they are the engine's `script_tests`.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod bits;
 mod context;
@@ -27,6 +27,7 @@ mod register_function;
 mod reply;
 mod sandbox;
 mod shebang;
+mod stack_arguments;
 mod strings;
 mod struct_library;
 

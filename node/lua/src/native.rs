@@ -3,26 +3,26 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
+use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
 use super::context::Context;
 use super::errors::{Thrown, bad_argument};
 
 /// A call to a native function.
-pub(super) struct Call<'a> {
+pub(super) struct Call<'a, A = MultiValue> {
     pub(super) lua: &'a Lua,
     pub(super) context: &'a Context,
-    pub(super) args: MultiValue,
+    pub(super) args: A,
 }
 
 /// Wraps `function` as a Lua function. A panic aborts the script, and the interpreter is rebuilt.
-pub(super) fn native<R: IntoLuaMulti>(
+pub(super) fn native<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     context: &Arc<Context>,
-    function: impl Fn(&Call<'_>) -> mlua::Result<R> + Send + 'static,
+    function: impl Fn(&Call<'_, A>) -> mlua::Result<R> + Send + 'static,
 ) -> mlua::Result<Function> {
     let context = Arc::clone(context);
-    lua.create_function(move |lua, args: MultiValue| {
+    lua.create_function(move |lua, args: A| {
         let call = Call { lua, context: &context, args };
         catch_unwind(AssertUnwindSafe(|| function(&call))).unwrap_or_else(|_| {
             context.record_panic();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_protocol::number::{IntText, push_f64_17_digits};
 use cairn_protocol::resp::{Argv, Proto};
-use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
+use mlua::{IntoLuaMulti, Lua, Table, Value};
 
 use super::Sha;
 use super::context::Context;
@@ -12,6 +12,7 @@ use super::errors::Thrown;
 use super::host;
 use super::native::{Call, native, number, truncated};
 use super::register_function::register;
+use super::stack_arguments::{Argument, StackArguments};
 
 /// The Redis version reported to scripts and by INFO.
 pub const REDIS_VERSION: &str = "8.8.0";
@@ -46,14 +47,14 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
         redis.raw_set(name, native(lua, context, function)?)
     }
     let to = (&redis, lua, context);
-    put(to, "call", |call| host::command(call, true))?;
-    put(to, "pcall", |call| host::command(call, false))?;
+    redis.raw_set("call", native(lua, context, |call| host::command(call, true))?)?;
+    redis.raw_set("pcall", native(lua, context, |call| host::command(call, false))?)?;
+    redis.raw_set("acl_check_cmd", native(lua, context, acl_check_cmd)?)?;
     put(to, "sha1hex", sha1hex)?;
     put(to, "error_reply", error_reply)?;
     put(to, "status_reply", status_reply)?;
     put(to, "setresp", setresp)?;
     put(to, "set_repl", set_repl)?;
-    put(to, "acl_check_cmd", acl_check_cmd)?;
     put(to, "replicate_commands", |_| Ok(true))?;
     // There is no debugger.
     put(to, "breakpoint", |_| Ok(false))?;
@@ -91,24 +92,20 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// Copies in string and number arguments. Any other type is an error.
-    pub(super) fn fill(&mut self, args: &MultiValue, context: &Context) -> mlua::Result<()> {
+    pub(super) fn fill(&mut self, args: &StackArguments, context: &Context) -> mlua::Result<()> {
         self.bytes.clear();
         self.ends.clear();
-        if args.is_empty() {
-            return Err(redis_error(
-                "Please specify at least one argument for this redis lib call",
-            ));
-        }
-        for arg in args {
+        for arg in args.iter() {
             match arg {
-                Value::String(string) => self.bytes.extend_from_slice(&string.as_bytes()),
-                // Integers below 10^17 print exactly with 17 significant digits.
-                Value::Integer(integer) if integer.unsigned_abs() < 10_u64.pow(17) => {
-                    self.bytes.extend_from_slice(IntText::signed(*integer).as_bytes());
+                Argument::String(string) => self.bytes.extend_from_slice(string),
+                // Integers below 10^17 print exactly with 17 significant digits. Zero has a sign.
+                Argument::Number(it)
+                    if (it as i64 as f64).to_bits() == it.to_bits() && it.abs() < 1e17 =>
+                {
+                    self.bytes.extend_from_slice(IntText::signed(it as i64).as_bytes());
                 }
-                Value::Integer(integer) => push_f64_17_digits(&mut self.bytes, *integer as f64),
-                Value::Number(number) => push_f64_17_digits(&mut self.bytes, *number),
-                _ => {
+                Argument::Number(number) => push_f64_17_digits(&mut self.bytes, number),
+                Argument::Other => {
                     let text = "Lua redis lib command arguments must be strings or integers";
                     return Err(redis_error(text));
                 }
@@ -116,6 +113,11 @@ impl Arguments {
             // The same long string may be given thousands of times.
             context.check_memory(self.bytes.len() / 2)?;
             self.ends.push(self.bytes.len());
+        }
+        if self.ends.is_empty() {
+            return Err(redis_error(
+                "Please specify at least one argument for this redis lib call",
+            ));
         }
         Ok(())
     }
@@ -188,7 +190,7 @@ fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
     }
 }
 
-fn acl_check_cmd(call: &Call<'_>) -> mlua::Result<bool> {
+fn acl_check_cmd(call: &Call<'_, StackArguments>) -> mlua::Result<bool> {
     let mut arguments = Arguments::default();
     arguments.fill(&call.args, call.context)?;
     let argv: Vec<&[u8]> = arguments.iter().collect();

@@ -151,6 +151,13 @@ fn integers_parse_like_other_numbers() {
 }
 
 #[test]
+fn integers_are_formatted_like_other_numbers() {
+    let script = "for _, n in ipairs{0, -1 / math.huge, 1, -1, 10, 0.5, 1.5, 1e14 - 1, 1e14, 2 ^ 63, \
+        math.huge} do if n .. '' ~= string.format('%.14g', n) then return n .. '' end end return 420";
+    assert_eq!(eval_fresh(script), ":420\\r\\n");
+}
+
+#[test]
 fn text_and_binary_arguments_arrive_unchanged() {
     let long = "é".repeat(200);
     let words = [&b""[..], b"a\0b", b"\xff\xfe", long.as_bytes(), "é".as_bytes()];
