@@ -325,8 +325,12 @@ fn retention_trips_no_command_that_is_under_way() {
     let is_held = hold(Verb::Get, "/bases/");
     slow.succeeds();
     let restore = repository.spawn_restore_into(dir.path(), &[]);
-    let check = repository.spawn_restore(&["--check"]);
+    // A check first reads a base's index, and holding that would not stop the restore.
     assert!(eventually(TIMEOUT, is_held));
+    cloud.take_counts();
+    let check = repository.spawn_restore(&["--check"]);
+    let is_index = |it: &(Verb, String, Fault)| it.0 == Verb::Get && it.1.ends_with("/index");
+    assert!(eventually(TIMEOUT, || cloud.bucket().requests.iter().any(is_index)));
     run(&node, "SET version newest");
     repository.back_up(&node, &["--keep", "1"]);
     cloud.inject(|_, _, _| Fault::None);
