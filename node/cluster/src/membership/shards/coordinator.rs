@@ -266,6 +266,7 @@ impl ShardManager {
         mut map: ShardMap,
         event: &PendingEvent,
     ) -> Result<(), String> {
+        let old = self.stored_map().unwrap_or_default();
         map.revision += 1;
         let mut submission = Submission::new();
         let mut client = ShardClient::new(self.shards.first(), 0, &self.stats, &mut submission);
@@ -277,6 +278,7 @@ impl ShardManager {
         match &reply[..] {
             b":1\r\n" => {
                 event.take();
+                self.same_owners.lock().extend(&old, &map);
                 self.follow_map();
                 Ok(())
             }
@@ -434,6 +436,7 @@ impl ShardManager {
             led: self.statuses.shard_statuses(now, STATUS_MAX_AGE),
             granularity_bytes: capacities.min().unwrap_or_default() / GRANULARITY_DIVISOR,
             joining: self.shards.first().replica().membership_change.waiting_count(),
+            same_owners: *self.same_owners.lock(),
         }
     }
 

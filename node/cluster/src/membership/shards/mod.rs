@@ -161,6 +161,7 @@ pub struct ShardManager {
     /// Held during a cluster-wide operation. Acquired before `map_lock`.
     operation_lock: tokio::sync::Mutex<()>,
     debouncer: Mutex<debounce::Debouncer>,
+    same_owners: Mutex<plan::SameOwners>,
     /// When this node last saw the map start a replica move.
     move_started_at: Mutex<Option<Instant>>,
     stats: Arc<Stats>,
@@ -213,6 +214,7 @@ impl ShardManager {
             map_lock,
             operation_lock,
             debouncer,
+            same_owners: Mutex::default(),
             move_started_at: Mutex::default(),
             stats,
             stop,

@@ -120,7 +120,7 @@ impl World {
             silent: nodes.filter(|node| silence(node) >= Some(LOST_TICKS)).copied().collect(),
             led: self.reports.iter().map(led).collect(),
             granularity_bytes: 1 << 20,
-            joining: 0,
+            ..ClusterView::default()
         }
     }
 

@@ -25,6 +25,31 @@ pub(super) struct ClusterView {
     pub granularity_bytes: u64,
     /// The number of nodes that are waiting to join. Only the coordinator knows of them.
     pub joining: usize,
+    pub same_owners: SameOwners,
+}
+
+/// The last revisions of the map in which no unit has changed its owner, as far as this node has
+/// committed them. Each operation on all shards adds revisions, so under a stream of them no report
+/// is ever about the newest.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SameOwners {
+    first: u64,
+    last: u64,
+}
+
+impl SameOwners {
+    /// Records that `new` was committed after `old`.
+    pub fn extend(&mut self, old: &ShardMap, new: &ShardMap) {
+        let is_same = old.revision + 1 == new.revision
+            && (old.owned(), old.groups()) == (new.owned(), new.groups());
+        let first = if is_same { self.first_like(old) } else { new.revision };
+        *self = SameOwners { first, last: new.revision };
+    }
+
+    /// Returns the first revision that is known to have the owners of `map`.
+    fn first_like(self, map: &ShardMap) -> u64 {
+        if self.last == map.revision { self.first } else { map.revision }
+    }
 }
 
 impl ClusterView {
@@ -187,7 +212,7 @@ pub(super) fn record_progress(map: &mut ShardMap, seen: &ClusterView) {
         if owned.shard != owned.before
             && !map.recovering.contains(&owned.shard)
             && let Some(led) = seen.led.get(&owned.before)
-            && led.revision == map.revision
+            && (seen.same_owners.first_like(map)..=map.revision).contains(&led.revision)
             && (led.leaving == 0 || owned.run.first.is_grouped() && led.leaving_grouped == 0)
         {
             map.mark_migrated(owned.run, owned.shard);
@@ -314,4 +339,33 @@ pub(super) fn apply_action(map: &mut ShardMap, seen: &ClusterView, action: Actio
 pub(super) fn exchange(placed: &mut ShardPlacement, from: Option<NodeId>, to: Option<NodeId>) {
     placed.nodes.retain(|node| Some(*node) != from);
     placed.nodes.extend(to);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_ends_by_a_report_since_the_owners_last_changed() {
+        let (mut map, mut seen) = (ShardMap::unsharded(1), ClusterView::default());
+        let mut commit = |change: fn(&mut ShardMap)| {
+            let old = map.clone();
+            change(&mut map);
+            map.revision += 1;
+            seen.same_owners.extend(&old, &map);
+        };
+        commit(|map| _ = add_shard(map, vec![NodeId(1)]));
+        commit(ShardMap::rebalance);
+        commit(|_| {});
+        commit(|_| {});
+        let mut ends = |mut map: ShardMap, revision| {
+            seen.led.insert(ShardId::FIRST, ShardStatus { revision, ..ShardStatus::default() });
+            record_progress(&mut map, &seen);
+            !map.is_migrating()
+        };
+        assert_eq!([1, 2, 4, 5].map(|it| ends(map.clone(), it)), [false, true, true, false]);
+        // Another coordinator may have changed them twice meanwhile.
+        map.revision += 2;
+        assert_eq!([4, 6].map(|it| ends(map.clone(), it)), [false, true]);
+    }
 }
