@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_protocol::number::{IntText, push_f64_17_digits};
+use cairn_protocol::number::push_f64;
 use cairn_protocol::resp::{Argv, Proto};
 use mlua::{IntoLuaMulti, Lua, Table, Value};
 
@@ -98,13 +98,8 @@ impl Arguments {
         for arg in args.iter() {
             match arg {
                 Argument::String(string) => self.bytes.extend_from_slice(string),
-                // Integers below 10^17 print exactly with 17 significant digits. Zero has a sign.
-                Argument::Number(it)
-                    if (it as i64 as f64).to_bits() == it.to_bits() && it.abs() < 1e17 =>
-                {
-                    self.bytes.extend_from_slice(IntText::signed(it as i64).as_bytes());
-                }
-                Argument::Number(number) => push_f64_17_digits(&mut self.bytes, number),
+                // Adding zero drops the sign of -0, which no command would take for an integer.
+                Argument::Number(number) => push_f64(&mut self.bytes, number + 0.0),
                 Argument::Other => {
                     let text = "Lua redis lib command arguments must be strings or integers";
                     return Err(redis_error(text));
