@@ -40,7 +40,7 @@ pub(super) async fn fan_out(
             run_operation(caller, spec, caller.session.db, argv).await
         }
         Target::Database(Merge::Documents) => {
-            Some(socket.unless_gone(false, search(caller, spec, argv)).await??)
+            Some(socket.unless_gone(false, search(caller, spec, caller.session.db, argv)).await??)
         }
         Target::Atomic if spec.answered_by == AnsweredBy::Script => {
             Some(MergedReply::One(caller.run_script_across(spec, argv).await?))

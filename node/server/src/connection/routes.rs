@@ -33,6 +33,7 @@ use super::caller::Caller;
 use super::cluster_wide::run_operation;
 use super::pending_batches::ShardBatches;
 use super::scripts_across_shards::runs_script;
+use super::search::search;
 use super::shared_definitions::change_definitions;
 use crate::Shared;
 use crate::commands::session::Session;
@@ -538,6 +539,11 @@ impl Routes {
                     let merged = Box::pin(fanout.execute(op.command.spec(), op.argv(), target));
                     let merged = merged.await.map_err(|_| Disconnected)?;
                     return Ok(for_client(caller.encode_reply(|w| merged.write(w))));
+                }
+                Ok(Target::Database(Merge::Documents)) => {
+                    let found =
+                        Box::pin(search(caller, op.command.spec(), op.db, op.argv())).await?;
+                    return Ok(for_client(caller.encode_reply(|w| found.write(w))));
                 }
                 // A flush that an old map routed. It must not remove what later commands wrote.
                 Ok(Target::All(Merge::Ok) | Target::Database(Merge::Ok))
