@@ -39,6 +39,8 @@ struct Share {
     policy: Policy,
     own_bytes: u64,
     logged_bytes: u64,
+    /// The last operation on all shards that this one has applied.
+    operation: u64,
 }
 
 /// Returns how much of a quota counts as used by other shards, which hold `others_bytes`.
@@ -133,19 +135,19 @@ impl ShardManager {
                 continue;
             };
             let view = engine.store().view();
-            // The others' sizes must not predate a flush that this shard has applied.
-            let passed = engine.fence().map_or(0, |fence| fence.id());
-            let is_current = table.map.operation.as_ref().is_none_or(|it| it.id <= passed)
-                && !engine.is_held()
-                && passed <= table.map.revision;
+            let operation = engine.fence().map_or(0, |fence| fence.id());
+            let is_current = table.map.operation.as_ref().is_none_or(|it| it.id <= operation)
+                && !engine.is_held();
             for db in table.map.sharded().all().map(Db).filter(|db| view.may_have_block(*db)) {
                 let policy = Policy::own(&view, db).unwrap_or_default();
                 has_quotas |= policy.limit_bytes > 0;
-                if policy.limit_bytes > 0 && is_current && router.replica().leads() {
+                // The map may lag behind an operation that has made the database whole.
+                let is_shared = policy.limit_bytes > 0 && engine.units().sharded().contains(db.0);
+                if is_shared && is_current && router.replica().leads() {
                     let (own_bytes, logged_bytes) =
                         (view.bytes_with_derived(db), remote_bytes(&view, db));
                     let route = ShardRoute::Local(router.clone());
-                    shares.push(Share { route, db, policy, own_bytes, logged_bytes });
+                    shares.push(Share { route, db, policy, own_bytes, logged_bytes, operation });
                 }
             }
         }
@@ -156,10 +158,17 @@ impl ShardManager {
         let (own, slots) = (share.route.shard(), table.map.slot_counts());
         let (mut others_bytes, mut least_bytes) = (0, 0);
         let is_shared = !is_migrating(&table.map, share.db);
+        // The others' sizes must not predate a flush that this shard has applied, even if the map does.
+        let has_flushed = |led: &ShardStatus| {
+            share.operation <= table.map.revision
+                || led.operation >= share.operation && !led.is_held
+        };
         // Keys in transit are on two shards, so meanwhile each counts only its own.
         for shard in slots.keys().filter(|shard| **shard != own && is_shared) {
             match self.statuses.last_quorum_status(*shard) {
-                Some((_, led)) if is_current(&table.map, &led, slots[shard]) => {
+                Some((_, led))
+                    if is_current(&table.map, &led, slots[shard]) && has_flushed(&led) =>
+                {
                     others_bytes += led.bytes_of(share.db.0);
                 }
                 // The silent shard may still hold what was logged.
