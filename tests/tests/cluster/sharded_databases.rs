@@ -178,6 +178,28 @@ fn a_database_stays_available_while_it_becomes_whole_and_is_sharded() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn keys_and_replicas_leave_under_a_stream_of_operations_on_all_shards() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "3");
+    let address = cluster.node(0).address();
+    let changing = std::thread::spawn(move || {
+        ["shard-db 1", "unshard-db 1", "replicas 1"].map(|change| tool(address, change))
+    });
+    let pools = || {
+        let files = (0..3).flat_map(|at| cluster.node(at).dir().read_dir().expect("a directory"));
+        files.flatten().filter(|it| it.path().extension() == Some("pool".as_ref())).count()
+    };
+    let (conn, start) = (&mut select(address, 0), std::time::Instant::now());
+    // Each node keeps the first shard.
+    while !changing.is_finished() || pools() > 3 + 3 {
+        assert_eq!(conn.say("CAIRN.DB SET MAXMEMORY 9mb").text(), "OK");
+        assert!(start.elapsed() < TIMEOUT, "{} pools remain", pools());
+    }
+    changing.join().expect("changed");
+}
+
 // Promise: operations/scaling.md#shard-another-database
 #[test]
 #[ignore = "slow"]

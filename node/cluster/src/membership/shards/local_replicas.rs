@@ -219,6 +219,9 @@ impl ShardManager {
     /// Reconciles the local replicas with the map, forever.
     pub(super) async fn reconcile_replicas(self: &ShardManager) {
         let mut swept_at = None;
+        // The first revision that has excluded each replica. Under a stream of operations on all
+        // shards, no leader's report is ever about the newest.
+        let mut excluded_at = BTreeMap::new();
         loop {
             let is_current = self.shards.first().replica().raft.has_caught_up();
             self.follow_map();
@@ -240,10 +243,18 @@ impl ShardManager {
                         self.start_new_replica(*shard, placed).await;
                     }
                 }
+                excluded_at.retain(|shard, _| {
+                    self.shards.is_running(*shard) && self.is_excluded(&table.map, *shard)
+                });
                 for router in self.shards.local() {
                     self.propagate_upgrade(router.replica());
-                    if self.is_removable(router.replica(), None) {
-                        self.remove_replica(router).await;
+                    let shard = router.replica().shard();
+                    if !self.is_excluded(&table.map, shard) {
+                        continue;
+                    }
+                    let revision = *excluded_at.entry(shard).or_insert(table.map.revision);
+                    if self.is_removable(router.replica(), revision, None) {
+                        self.remove_replica(router, revision).await;
                     }
                 }
             }
@@ -266,38 +277,41 @@ impl ShardManager {
         }
     }
 
-    /// Whether a replica can be removed: the map excludes it and its group has let it go, according
-    /// to reports requested at `since` or later. A running backup finishes first.
-    fn is_removable(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
+    /// Whether `map` has no place for a replica of `shard` on this node.
+    fn is_excluded(&self, map: &ShardMap, shard: ShardId) -> bool {
+        let is_elsewhere = |placed: &ShardPlacement| !placed.nodes.contains(&self.shards.node());
+        is_abandoned(map, shard) || map.shards.get(&shard).is_some_and(is_elsewhere)
+    }
+
+    /// Whether a replica can be removed: the map has excluded it since `revision` and its group has
+    /// let it go, according to reports requested at `since` or later. A running backup finishes first.
+    fn is_removable(&self, replica: &Arc<Replica>, revision: u64, since: Option<Instant>) -> bool {
         let (shard, own, table) = (replica.shard(), self.shards.node(), self.shards.table());
-        if is_abandoned(&table.map, shard) {
-            return !replica.backups.is_running();
-        }
-        if shard == ShardId::FIRST
-            || replica.backups.is_running()
-            || table.map.shards.get(&shard).is_none_or(|placed| placed.nodes.contains(&own))
-        {
+        if replica.backups.is_running() || !self.is_excluded(&table.map, shard) {
             return false;
+        }
+        if is_abandoned(&table.map, shard) {
+            return true;
         }
         // Trust only the leader: the group needs this replica's vote until the removal is
         // committed, and the replica itself sees the removal too early.
         match since {
-            Some(since) => self.statuses.have_removed(own, shard, table.map.revision, since),
+            Some(since) => self.statuses.have_removed(own, shard, revision, since),
             None => {
                 let led = self.statuses.shard_status(shard);
-                led.is_some_and(|(by, led)| by != own && led.has_removed(own, table.map.revision))
+                led.is_some_and(|(by, led)| by != own && led.has_removed(own, revision))
             }
         }
     }
 
-    async fn remove_replica(&self, router: Arc<Router>) {
+    async fn remove_replica(&self, router: Arc<Router>, revision: u64) {
         let (replica, start) = (Arc::clone(router.replica()), self.now());
         let shard = replica.shard();
         // Disconnect the replica from its group, then check again: since the last report, the group
         // may have re-added it and relied on its acknowledgements.
         self.shards.withdraw(shard);
         self.refresh_statuses().await;
-        if !self.is_removable(&replica, Some(start)) {
+        if !self.is_removable(&replica, revision, Some(start)) {
             return self.shards.put_back(shard);
         }
         self.shards.remove(shard);
