@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -36,6 +37,7 @@ class Setup:
     policy: str = "noeviction"
     password: str = ""
     keeps_order: bool = True
+    has_console: bool = False
 
     @property
     def is_logged(self) -> bool:
@@ -77,6 +79,18 @@ class Deployment:
         self.nodes = (_cairn_nodes if setup.program.is_cairn else _peer_nodes)(setup, directory)
         # All servers get the same sequence of seeds, and so the same keys.
         self.loads_started = 0
+        if setup.has_console:
+            node = self.nodes[0]
+            assert isinstance(node, kit.Node)
+            self.http_port = node.options["http-port"] = kit.free_ports()[0]
+
+    def tool(self, *words: object) -> list[str]:
+        """Return the command line of one of Cairn's subcommands."""
+        return [self.setup.program.path, *map(str, words)]
+
+    def run_tool(self, *words: object) -> None:
+        done = subprocess.run(self.tool(*words), env=kit.clean_environment(), capture_output=True)
+        kit.check(done.returncode == 0, f"cairn {words[0]}: {done.stderr.decode()}")
 
     def leader(self) -> kit.Server:
         """Return the leader of the first shard."""

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -31,21 +30,12 @@ NEIGHBORS = {
 }
 
 
-def _tool(server: Deployment, *words: object) -> list[str]:
-    return [server.setup.program.path, *map(str, words)]
-
-
-def _run_tool(server: Deployment, *words: object) -> None:
-    done = subprocess.run(_tool(server, *words), env=kit.clean_environment(), capture_output=True)
-    kit.check(done.returncode == 0, f"cairn {words[0]}: {done.stderr.decode()}")
-
-
 def _backup_and_restore_seconds(server: Deployment) -> tuple[float, float]:
     with TemporaryDirectory(dir=server.directory) as own:
         Path(own, "backup").mkdir()
         url, port = f"file://{own}/backup", server.nodes[0].port
-        backup_s = seconds_of(lambda: _run_tool(server, "backup", "--to", url, "--port", port))
-        restore = partial(_run_tool, server, "restore", "--from", url, "--dir", f"{own}/data")
+        backup_s = seconds_of(lambda: server.run_tool("backup", "--to", url, "--port", port))
+        restore = partial(server.run_tool, "restore", "--from", url, "--dir", f"{own}/data")
         return backup_s, seconds_of(restore)
 
 
@@ -54,7 +44,7 @@ def _uploading(server: Deployment) -> Iterator[None]:
     """Run a continuous backup, from its first restore point on."""
     (repository := server.directory / "repository").mkdir()
     port, since_ms = server.nodes[0].port, time.time() * 1e3
-    words = _tool(server, "backup", "--follow", "--to", f"file://{repository}", "--port", port)
+    words = server.tool("backup", "--follow", "--to", f"file://{repository}", "--port", port)
     uploader = kit.Server(words, server.directory / "uploader.log", port)
 
     def has_point() -> bool:

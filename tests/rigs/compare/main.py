@@ -20,6 +20,8 @@ import kit
 import clusters
 import commands
 import features
+import interfaces
+import sizes
 import storage
 from deployments import Program
 from measure import Bench
@@ -30,6 +32,7 @@ ROOT = HERE.parents[2]
 # Other pages link to these titles.
 SECTIONS: dict[str, tuple[str, Callable[[Bench], Section]]] = {
     "standalone": ("Standalone node", commands.standalone),
+    "sizes": ("Commands by size", sizes.commands_by_size),
     "disk": ("Disk", commands.disk),
     "replication": ("Replication", commands.replication),
     "cache": ("Full cache", storage.full_cache),
@@ -43,6 +46,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Bench], Section]]] = {
     "databases": ("Databases", features.databases),
     "search": ("JSON and search", features.json_and_search),
     "tenants": ("Tenants", features.tenants),
+    "interfaces": ("Other interfaces", interfaces.interfaces),
     "traces": ("Miss ratios", storage.miss_ratios),
 }
 # The README has its figures between two of these lines.

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -21,6 +22,7 @@ Rounds = dict[Setup, list[T]]
 PIPELINE = 16
 # The duration of a load that ends by its volume, or when it is stopped.
 UNTIMED_S = 600
+_KEY = re.compile("KEY(?!S)")
 
 
 @dataclass(frozen=True)
@@ -152,7 +154,7 @@ class Bench:
         setup, server.loads_started = server.setup, server.loads_started + 1
         options = asdict(load) | {
             "ports": ",".join(map(str, server.entry_ports())),
-            "request": load.request.replace("KEY", "#" * len(str(self.keys - 1))),
+            "request": _KEY.sub("#" * len(str(self.keys - 1)), load.request),
             "clients": load.clients or self.clients,
             "seconds": load.seconds or self.seconds * (2 if setup.on_disk else 1),
             "barrier": load.barrier if setup.nodes > 1 and not setup.program.is_cairn else "",
@@ -176,7 +178,7 @@ class Bench:
     def preload(self, servers: list[Deployment], load: Load, count: int = 0) -> None:
         """Send `count` requests, or one for each key, with consecutive numbers for KEY."""
         count = count or self.keys
-        request = load.request.replace("KEY", "%" * len(str(count - 1)))
+        request = _KEY.sub("%" * len(str(count - 1)), load.request)
         limits: dict[str, Any] = {"requests": count, "seconds": UNTIMED_S, "barrier": ""}
         for server in servers:
             self.sample(server, replace(load, request=request, clients=4, pipeline=50, **limits))

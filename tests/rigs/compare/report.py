@@ -1,7 +1,7 @@
 """Formats results as Markdown."""
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import groupby
 from math import floor, log10
 from statistics import median
@@ -22,6 +22,8 @@ class Row:
     lower_is_better: bool = False
     # The row's name in the README, if it appears there.
     headline: str = ""
+    # The same measurement under other conditions, by the name of its columns.
+    variants: dict[str, Rounds[float]] = field(default_factory=dict)
 
 
 # A section is paragraphs and rows. Consecutive rows form a table.
@@ -77,6 +79,9 @@ def cells(row: Row) -> dict[str, str]:
             if others:
                 column = f"{title}: {label}" if len(builds) > 1 else title
                 found[column] = ratio(own, [*others.values()], row.lower_is_better)
+    for variant, values in row.variants.items():
+        more = cells(Row(row.name, values, row.lower_is_better)).items()
+        found |= {f"{title}, {variant}": it for title, it in more if title not in logged | plain}
     return found
 
 
