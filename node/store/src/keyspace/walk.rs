@@ -63,7 +63,10 @@ impl<'a> View<'a> {
             if let Ok(Some((_, following))) = next {
                 prefetch_node(self.mem, following);
             }
-            prefetch_leaves(self.mem, trie, from);
+            // This reads directories without checking that they are resident.
+            if !self.mem.is_paged() {
+                prefetch_leaves(self.mem, trie, from);
+            }
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
                 visited += entries.len();
