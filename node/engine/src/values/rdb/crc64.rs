@@ -1,11 +1,16 @@
 //! Redis's CRC-64.
 
+use arrayvec::ArrayVec;
 use crc_fast::CrcAlgorithm::Crc64Redis;
 use crc_fast::Digest;
 
 /// An incremental checksum.
 #[derive(Clone)]
-pub struct Crc64(Digest);
+pub struct Crc64 {
+    digest: Digest,
+    /// The last short pieces. An update costs as much as hundreds of bytes, and most have a few.
+    pending: ArrayVec<u8, 512>,
+}
 
 impl Crc64 {
     /// Returns the checksum of `bytes`.
@@ -15,20 +20,27 @@ impl Crc64 {
     }
 
     /// Updates the checksum.
+    #[inline]
     pub fn add(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        if self.pending.try_extend_from_slice(bytes).is_err() {
+            self.digest.update(&self.pending);
+            self.digest.update(bytes);
+            self.pending.clear();
+        }
     }
 
     /// Returns the checksum of the bytes added so far.
     #[must_use]
     pub fn value(&self) -> u64 {
-        self.0.finalize()
+        let mut digest = self.digest;
+        digest.update(&self.pending);
+        digest.finalize()
     }
 }
 
 impl Default for Crc64 {
     fn default() -> Crc64 {
-        Crc64(Digest::new(Crc64Redis))
+        Crc64 { digest: Digest::new(Crc64Redis), pending: ArrayVec::new() }
     }
 }
 
