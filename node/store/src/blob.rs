@@ -312,8 +312,8 @@ impl<'a> Record<'a> {
         Record::read_as::<false, true>(mem, at)
     }
 
-    /// Reads a blob that was just written or is being replaced, and whose value is not needed. A
-    /// trusted blob is not verified.
+    /// Reads a blob whose value is not needed, such as one that was just written or is being
+    /// replaced. A trusted blob is not verified.
     #[inline(always)]
     pub(crate) fn read_metadata(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         Record::read_as::<false, false>(mem, at)

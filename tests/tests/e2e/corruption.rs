@@ -109,6 +109,28 @@ fn trusting_node(dir: &Path, epoch_ms: &str) -> Node {
     node
 }
 
+/// Eviction does not verify the keys that it only looks at.
+#[test]
+#[ignore = "slow"]
+fn eviction_skips_values_that_were_corrupted_after_the_scrub() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = trusting_node(scratch.path(), "500");
+    let (mut conn, value) = (node.connect(), "x".repeat(2000));
+    for (name, setting) in [("maxmemory", "16mb"), ("maxmemory-policy", "allkeys-lru")] {
+        assert_eq!(text(&mut conn, &["CONFIG", "SET", name, setting]), "OK");
+    }
+    (0..20).for_each(|i| conn.queue(&["SET", &format!("old:{i}"), "rotten-value"]));
+    conn.settle(20);
+    corrupt_in_place(&node, b"rotten-value");
+    for round in 0..200 {
+        (0..100).for_each(|i| conn.queue(&["SET", &format!("new:{round}:{i}"), &value]));
+        conn.settle(100);
+    }
+    assert!(node.number("evicted_keys") > 10_000);
+    assert_eq!(node.number("voided_operations"), 0, "{}", node.log());
+    assert!(is_corrupt(&mut conn, "GET old:0"));
+}
+
 fn is_corrupt(conn: &mut Conn, command: &str) -> bool {
     text(conn, &command.split(' ').collect::<Vec<_>>()).starts_with("CORRUPT")
 }

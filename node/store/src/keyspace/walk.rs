@@ -63,10 +63,7 @@ impl<'a> View<'a> {
             if let Ok(Some((_, following))) = next {
                 prefetch_node(self.mem, following);
             }
-            // This reads directories without checking that they are resident.
-            if !self.mem.is_paged() {
-                prefetch_leaves(self.mem, trie, from);
-            }
+            prefetch_leaves(self.mem, trie, from);
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
                 visited += entries.len();
@@ -120,7 +117,13 @@ impl<'a> View<'a> {
         });
     }
 
-    /// Cheaply samples one key from the leaf at or after `cursor`.
+    /// Whether a key from [`View::sample`] or [`View::sweep`] matches its checksum.
+    pub fn is_intact(&self, record: &Record<'_>) -> bool {
+        Record::read(self.mem, record.at).is_ok()
+    }
+
+    /// Cheaply samples one key from the leaf at or after `cursor`. It may not be
+    /// [intact](View::is_intact).
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -139,11 +142,12 @@ impl<'a> View<'a> {
             })?;
             slot = found + 1;
         }
-        drawn.map(|entry| Record::read(self.mem, entry)).transpose()
+        drawn.map(|entry| Record::read_metadata(self.mem, entry)).transpose()
     }
 
     /// Visits the keys of a few leaves from `cursor`, unordered, with their hashes. Returns the
     /// next cursor, or 0 at the end. A key may be visited twice if leaves merge between calls.
+    /// The keys may not be [intact](View::is_intact), since a checksum would read their values too.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -160,7 +164,7 @@ impl<'a> View<'a> {
         })?;
         self.mem.read_blocks_ahead(blobs[..count].iter().copied());
         for &blob in &blobs[..count] {
-            let record = Record::read_inlined(self.mem, blob)?;
+            let record = Record::read_metadata(self.mem, blob)?;
             visit(record.key_hash(&self.hash_key), record);
         }
         Ok(next)

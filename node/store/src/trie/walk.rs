@@ -69,6 +69,10 @@ pub(crate) fn leaf_at(
 
 /// Prefetches the leaf whose range contains `hash`, and the next few in its directory.
 pub(crate) fn prefetch_leaves(mem: &Mem, root: u64, hash: u64) {
+    // The directories are read without checking that they are resident.
+    if mem.is_paged() {
+        return;
+    }
     let (mut word, mut depth, mut last) = (root, 0, None);
     while let Ok(Pointer::Directory(directory, k)) = Pointer::of(word)
         && depth + k <= HASH_BITS

@@ -284,6 +284,10 @@ impl<'e> VictimSelector<'e, '_> {
     }
 
     fn take(&mut self, candidate: &Candidate<'_>) {
+        // Deleting a corrupt key would fail the operation.
+        if !self.engine.store.view().is_intact(&candidate.record) {
+            return;
+        }
         if self.victims.len().is_multiple_of(IDLE_SAMPLE_INTERVAL) {
             let idle_ms = self
                 .engine
