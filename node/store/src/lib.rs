@@ -80,7 +80,8 @@ pub use paging::{
 };
 pub use patch::{Patch, PatchHeader};
 pub use pool::{
-    Checkpointer, DurableEpoch, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch, Store,
+    Checkpointer, DurableEpoch, GarbageMark, MemorySharing, Opened, Pin, PoolOptions, SealedEpoch,
+    Store,
 };
 pub use positional_access::LocatedElements;
 #[cfg(debug_assertions)]

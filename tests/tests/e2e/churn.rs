@@ -71,3 +71,25 @@ fn overwriting_in_shifting_sizes_and_dropping_snapshots_leaves_no_holes() {
         await_compacted(&node, "hardly anything left");
     }
 }
+
+/// Such commands add nothing to the log, and their garbage is freed lazily.
+#[test]
+#[ignore = "slow"]
+fn replacing_large_values_with_short_commands_does_not_fill_the_pool() {
+    // The larger value is copied on another thread, behind a read snapshot.
+    for value_bytes in [100 << 10, 4 << 20] {
+        let scratch = Scratch::new(Medium::Memory);
+        let options = NodeOptions::new(scratch.path()).set("memory", "1gb");
+        let node = options.set("epoch-ms", "60000").start();
+        let mut conn = node.connect();
+        assert_eq!(
+            conn.call(&["SET", "a", &"v".repeat(value_bytes)]).expect("a reply").text(),
+            "OK"
+        );
+        for _ in 0..(600 << 20) / value_bytes {
+            assert_eq!(conn.call(&["COPY", "a", "b", "REPLACE"]).expect("a reply").int(), Some(1));
+        }
+        let pool_bytes = node.number("pool_bytes");
+        assert!(pool_bytes < 300 << 20, "{pool_bytes} bytes for two values of {value_bytes}");
+    }
+}

@@ -14,8 +14,8 @@ pub(crate) struct EpochSize {
     pub ops: u64,
     /// Total size of the operations. The log keeps them for two more checkpoints.
     pub bytes: u64,
-    /// Bytes of the blocks they replaced, which are freed two checkpoints later. Rewrites within
-    /// one epoch add none.
+    /// Bytes of the blocks and values they replaced, which later checkpoints free. Rewrites of a
+    /// block within one epoch add none.
     pub dead_bytes: u64,
     /// Time spent applying the operations, which a replay would spend again. One indexed write
     /// costs as much as hundreds of plain ones.

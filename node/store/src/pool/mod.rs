@@ -150,6 +150,13 @@ pub struct Store {
     pub(crate) entered: Option<ActiveDb>,
 }
 
+/// The current epoch's counters at some point: see [`Store::garbage_mark`].
+#[derive(Clone, Copy, Debug)]
+pub struct GarbageMark {
+    allocated_bytes: u64,
+    dead_bytes: u64,
+}
+
 /// Reference counts of the epochs that readers have pinned.
 #[derive(Default)]
 struct Pins {
@@ -480,6 +487,26 @@ impl Store {
     /// Bytes of blocks that died since the last seal, used to schedule checkpoints.
     pub fn epoch_dead_bytes(&self) -> u64 {
         self.heap.alloc.epoch_dead_bytes()
+    }
+
+    /// Returns the start of a span of writes, for [`garbage_bytes_since`](Self::garbage_bytes_since).
+    #[inline]
+    pub fn garbage_mark(&self) -> GarbageMark {
+        let allocated_bytes = self.heap.alloc.epoch_bytes();
+        GarbageMark { allocated_bytes, dead_bytes: self.epoch_dead_bytes() }
+    }
+
+    /// Estimates the bytes that writes of this epoch have left for checkpoints to free. The size of a
+    /// dropped tree is unknown until it is freed, so what was allocated in its place counts instead.
+    #[inline]
+    pub fn garbage_bytes_since(&self, mark: GarbageMark) -> u64 {
+        let dead_bytes = self.epoch_dead_bytes().saturating_sub(mark.dead_bytes);
+        let allocated_bytes = self.heap.alloc.epoch_bytes().saturating_sub(mark.allocated_bytes);
+        if allocated_bytes > dead_bytes && self.has_dropped() {
+            allocated_bytes
+        } else {
+            dead_bytes
+        }
     }
 
     /// Returns the number of allocator events and the bytes allocated since the last seal.

@@ -11,7 +11,7 @@ use cairn_host::metrics::Counter;
 use cairn_protocol::checksum::{ChecksummedBytes, Checksums};
 use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::{Proto, Writer};
-use cairn_store::Key;
+use cairn_store::{GarbageMark, Key};
 
 use crate::batch::{BatchProgress, Submission};
 use crate::replica::Replica;
@@ -26,8 +26,8 @@ pub(crate) struct EntryRun<'p> {
     pub(crate) source: EntrySource<'p>,
     /// Operations and bytes applied so far, for scheduling checkpoints.
     pub(crate) size: (u64, u64),
-    /// The epoch's dead bytes at the start of the entry, if work began before its first operation.
-    pub(crate) dead_before: Option<u64>,
+    /// The start of the entry, if work began before its first operation.
+    pub(crate) garbage_mark: Option<GarbageMark>,
     /// Readers use a read snapshot while the entry is applied.
     pub(crate) is_long: bool,
 }
@@ -68,7 +68,7 @@ impl EntrySource<'_> {
 
 impl<'p> EntryRun<'p> {
     pub(crate) fn new(applying: EntryApplier, source: EntrySource<'p>) -> EntryRun<'p> {
-        EntryRun { applying, source, size: (0, 0), dead_before: None, is_long: false }
+        EntryRun { applying, source, size: (0, 0), garbage_mark: None, is_long: false }
     }
 
     /// Executes the remaining operations.

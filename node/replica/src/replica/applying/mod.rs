@@ -14,7 +14,7 @@ use cairn_engine::{
 use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
-use cairn_store::{Imported, Store, StoreError};
+use cairn_store::{GarbageMark, Imported, Store, StoreError};
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard, RwLockWriteGuard};
 
@@ -343,8 +343,6 @@ impl EntryRun<'_> {
         replica: &Replica,
         engine: RwLockWriteGuard<'_, Engine>,
     ) -> Result<Option<Failure>, GroupError> {
-        let dead_before =
-            self.dead_before.take().unwrap_or_else(|| engine.store().epoch_dead_bytes());
         replica.progress.begin_entry(self.applying.position().entry, self.applying.at().now_ms);
         let mut guard = replica.progress.begin_write(engine, &replica.stats);
         guard.has_read_snapshot = std::mem::take(&mut self.is_long);
@@ -352,6 +350,9 @@ impl EntryRun<'_> {
             replica.pool.engine.publish_read_snapshot(guard.engine());
             guard.engine().hold_events(true);
         }
+        // After the read snapshot, whose pin resets the counters.
+        let mark =
+            self.garbage_mark.take().unwrap_or_else(|| guard.engine().store().garbage_mark());
         guard.engine().set_checksums(self.source.checksums().cloned());
         let execute = || catch_panic(|| self.execute(replica, &mut guard));
         let (executed, wait) = DiskWait::of(replica.paging.is_on(), execute);
@@ -365,7 +366,7 @@ impl EntryRun<'_> {
         }
         let (at, term) = (self.applying.position(), self.applying.term());
         let halted = match executed {
-            Ok(Ok(())) => match self.finish(replica, guard, dead_before) {
+            Ok(Ok(())) => match self.finish(replica, guard, mark) {
                 Ok(()) => return Ok(None),
                 Err(fatal) => fail_at(replica, at.entry.0, &fatal),
             },
@@ -400,17 +401,16 @@ impl EntryRun<'_> {
         Err(halted)
     }
 
-    /// Finishes a fully executed entry. `dead_before` is the epoch's dead byte count at the start
-    /// of the entry.
+    /// Finishes a fully executed entry. `mark` was taken at its start.
     fn finish(
         &self,
         replica: &Replica,
         mut guard: WriteGuard<'_>,
-        dead_before: u64,
+        mark: GarbageMark,
     ) -> Result<(), Fatal> {
         let ((ops, bytes), now_ms) = (self.size, self.applying.at().now_ms);
         // Count only this entry's dead bytes, not those from new reader generations or compaction.
-        let dead_bytes = guard.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
+        let dead_bytes = guard.engine().store().garbage_bytes_since(mark);
         self.applying.finish(guard.engine())?;
         adjust_capacity_to_limit(guard.engine());
         let tight = guard.engine().store().needs_backpressure();

@@ -7,6 +7,7 @@
 //! This path saves 30% of the CPU time of a short script (ARCHITECTURE.md, "Special paths").
 
 use cairn_engine::{Engine, EntryApplier};
+use cairn_store::GarbageMark;
 use parking_lot::RwLockWriteGuard;
 
 use super::encode_payload;
@@ -39,22 +40,20 @@ pub(super) fn log_speculation(
     begin_entry(replica, id, &entry.header(count)).ok()
 }
 
-/// Adopts the speculative writes as the entry's result and replies. `dead_bytes` is the epoch's
-/// dead byte count before the speculation.
+/// Adopts the speculative writes as the entry's result and replies. `mark` was taken before the
+/// speculation.
 pub(super) fn adopt_speculation(
     replica: &Replica,
     mut engine: RwLockWriteGuard<'_, Engine>,
     applying: EntryApplier,
     entry: InFlight,
-    dead_bytes: u64,
+    mark: GarbageMark,
 ) {
     replica.executor.cover("speculations kept");
     engine.keep_speculation();
     entry.submissions.iter().for_each(|submission| submission.batch().mark_kept());
-    let mut run = EntryRun {
-        dead_before: Some(dead_bytes),
-        ..EntryRun::new(applying, EntrySource::own(entry))
-    };
+    let mut run =
+        EntryRun { garbage_mark: Some(mark), ..EntryRun::new(applying, EntrySource::own(entry)) };
     // On error the replica has halted and all submissions have been notified.
     let _ = run.apply_or_roll_back(replica, engine);
 }

@@ -58,7 +58,7 @@ impl Proposer {
         let at = OpEnv { now_ms: self.now_ms, seed: self.seeds.next_seed() };
         let entry = |submissions| InFlight::new(at.now_ms, at.seed, submissions);
         let mut engine = replica.pool.engine.write();
-        let dead_bytes = engine.store().epoch_dead_bytes();
+        let mark = engine.store().garbage_mark();
         engine.set_evicts_after(self.evicts_afterwards);
         engine.begin_speculation(false);
         let (before, is_in_place) =
@@ -72,7 +72,7 @@ impl Proposer {
         if is_whole && let Some(applying) = log_speculation(replica, &engine, &mut tried) {
             self.script_evictions = 0;
             self.space_wait.reset();
-            adopt_speculation(replica, engine, applying, tried, dead_bytes);
+            adopt_speculation(replica, engine, applying, tried, mark);
             return Some((entry(Vec::new()), 0));
         }
         let taken = before.since(&engine);
