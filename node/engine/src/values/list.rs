@@ -59,6 +59,31 @@ impl<'a> List<'a> {
     /// Calls `visit` for each element from index `from`, backwards if `reverse` is set, until it
     /// returns `false`.
     pub(crate) fn walk(&self, from: u64, reverse: bool, visit: &mut Visit<'_>) -> Outcome {
+        self.walk_inlined(from, reverse, visit)
+    }
+
+    /// Calls `found` with the index of each element that equals `wanted`, until it returns `false`.
+    /// Looks at no more than `count` elements, starting at `end`.
+    pub(crate) fn find(
+        &self,
+        wanted: &[u8],
+        (end, mut count): (End, u64),
+        found: &mut dyn FnMut(u64) -> bool,
+    ) -> Outcome {
+        let reverse = end == End::Right;
+        self.walk_inlined(if reverse { u64::MAX } else { 0 }, reverse, |place, element| {
+            count = count.saturating_sub(1);
+            Ok((!equals(element, wanted)? || found(place)) && count > 0)
+        })
+    }
+
+    /// [`List::walk`] without an indirect call for each element.
+    fn walk_inlined(
+        &self,
+        from: u64,
+        reverse: bool,
+        mut visit: impl FnMut(u64, Value<'_>) -> cairn_store::Result<bool>,
+    ) -> Outcome {
         let mut place = if reverse { from.min(self.len().saturating_sub(1)) } else { from };
         let mut show = |element: Value<'_>| {
             let go_on = visit(place, element)?;
@@ -139,7 +164,17 @@ fn walk_packed(
 }
 
 /// Returns whether a stored element equals `bytes`.
-pub(crate) fn equals(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bool> {
+#[inline]
+fn equals(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bool> {
+    match element {
+        // IDs often differ only at their end.
+        Value::Inline(own) => Ok(own.last() == bytes.last() && own == bytes),
+        _ => chunks_equal(element, bytes),
+    }
+}
+
+#[cold]
+fn chunks_equal(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bool> {
     if element.len() != bytes.len() as u64 {
         return Ok(false);
     }

@@ -38,7 +38,7 @@ impl<'a> Tree<'a> {
         &self,
         from_index: u64,
         reverse: bool,
-        visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+        visit: &mut (impl FnMut(Value<'a>) -> Result<bool> + ?Sized),
     ) -> Result<()> {
         list::walk(self.mem(), self.roots.tree, from_index, reverse, visit)
     }

@@ -376,6 +376,7 @@ impl Chunk {
     }
 
     /// Returns the element that ends at `end`, and its start offset.
+    #[inline]
     pub fn item_before<'a>(&self, bytes: &'a [u8], end: usize) -> Result<(Item<'a>, usize)> {
         let mark = end.checked_sub(1).and_then(|last| bytes.get(last));
         let mark = *mark.ok_or_else(|| self.corrupt_error())?;
@@ -392,6 +393,7 @@ impl Chunk {
         self.item(bytes, mark, from + rim..from + rim + body, rim).map(|item| (item, from))
     }
 
+    #[inline]
     fn item<'a>(
         &self,
         bytes: &'a [u8],

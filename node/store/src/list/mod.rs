@@ -177,10 +177,10 @@ pub(crate) fn walk<'a>(
     root: Offset,
     from: u64,
     reverse: bool,
-    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+    visit: &mut (impl FnMut(Value<'a>) -> Result<bool> + ?Sized),
 ) -> Result<()> {
     match mem.is_paged() {
-        true => paging::walk(mem, root, from, reverse, visit),
+        true => paging::walk(mem, root, from, reverse, &mut |element| visit(element)),
         false => walk_chunks(mem, root, from, reverse, visit),
     }
 }
@@ -190,7 +190,7 @@ fn walk_chunks<'a>(
     root: Offset,
     from: u64,
     reverse: bool,
-    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+    visit: &mut (impl FnMut(Value<'a>) -> Result<bool> + ?Sized),
 ) -> Result<()> {
     Sequence::walk(mem, root, from, reverse, &mut |_, &[pointer], rank| {
         let skipped = from.saturating_sub(rank);
@@ -245,7 +245,7 @@ fn walk_chunk<'a>(
     mem: &'a Mem,
     pointer: u64,
     skipped: u64,
-    visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
+    visit: &mut (impl FnMut(Value<'a>) -> Result<bool> + ?Sized),
 ) -> Result<bool> {
     let chunk = Chunk::read(mem, pointer)?;
     let bytes = chunk.bytes(mem)?;

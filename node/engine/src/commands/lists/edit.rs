@@ -9,7 +9,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::commands::scan_options::parse_negatable;
 use crate::keyspace::{WriteContext, cost_of};
 use crate::observe::events::EventName;
-use crate::values::list::equals;
+use crate::values::list::End;
 
 /// LSET key index element
 pub(crate) fn lset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -37,9 +37,9 @@ pub(crate) fn linsert(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let (key, pivot, element) = (cx.key(&argv[1]), &argv[3], &argv[4]);
     let found = cx.read_list(&key, |list| {
         let mut found = None;
-        list.walk(0, false, &mut |place, element| {
-            found = equals(element, pivot)?.then_some(place);
-            Ok(found.is_none())
+        list.find(pivot, (End::Left, u64::MAX), &mut |place| {
+            found = Some(place);
+            false
         })?;
         Ok(found)
     })?;
@@ -86,11 +86,10 @@ fn find_indexes(
     let (max, reverse) = (count.unsigned_abs(), count < 0);
     let places = cx.read_list(key, |list| {
         let mut places = Vec::new();
-        list.walk(if reverse { u64::MAX } else { 0 }, reverse, &mut |place, element| {
-            if equals(element, wanted)? {
-                places.push(place);
-            }
-            Ok(places.len() as u64 != max || max == 0)
+        let end = if reverse { End::Right } else { End::Left };
+        list.find(wanted, (end, u64::MAX), &mut |place| {
+            places.push(place);
+            places.len() as u64 != max
         })?;
         Ok(places)
     })?;

@@ -8,7 +8,7 @@ use super::{int, parse_count, range};
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::scan_options::parse_negatable;
 use crate::keyspace::ReadContext;
-use crate::values::list::{List, equals};
+use crate::values::list::{End, List};
 use crate::values::string;
 
 /// LLEN key
@@ -120,18 +120,16 @@ impl LposQuery<'_> {
             Some(0) => u64::MAX,
             count => count.unwrap_or(1),
         };
-        let (mut matches, mut skipped, mut seen) = (Vec::new(), 0, 0u64);
-        let from = if self.reverse { u64::MAX } else { 0 };
-        list.walk(from, self.reverse, &mut |place, element| {
-            if equals(element, self.element)? {
-                if skipped < self.skip {
-                    skipped += 1;
-                } else {
-                    matches.push(place);
-                }
+        let (mut matches, mut skipped) = (Vec::new(), 0);
+        let end = if self.reverse { End::Right } else { End::Left };
+        let count = if self.max_len == 0 { u64::MAX } else { self.max_len };
+        list.find(self.element, (end, count), &mut |place| {
+            if skipped < self.skip {
+                skipped += 1;
+            } else {
+                matches.push(place);
             }
-            seen += 1;
-            Ok((matches.len() as u64) < max && seen != self.max_len)
+            (matches.len() as u64) < max
         })?;
         Ok(matches)
     }
