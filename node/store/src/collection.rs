@@ -646,7 +646,7 @@ impl Store {
         self.build(to_db, to, source.meta, |edit| -> Result<()> {
             if source.ty() == Type::ZSet {
                 return tree.visit_by_rank(0, false, &mut |name, score| {
-                    edit.zset_put(name, score).map(|_| true)
+                    edit.zset_replace(name, None, score).map(|()| true)
                 });
             }
             if source.ty().trees() == Trees::TwoLists {

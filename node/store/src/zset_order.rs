@@ -49,9 +49,17 @@ impl Probe<2> for Member<'_> {
     #[inline]
     fn compare(&self, mem: &Mem, key: &[u64; 2]) -> Result<Ordering> {
         match key[0].cmp(&self.word) {
-            Ordering::Equal => Record::read(mem, key[1])?.compare_key(self.name),
+            Ordering::Equal => self.compare_name(mem, key[1]),
             other => Ok(other),
         }
+    }
+}
+
+impl Member<'_> {
+    /// Apart, so that the comparison of scores is inlined into searches.
+    #[inline(never)]
+    fn compare_name(&self, mem: &Mem, blob: Offset) -> Result<Ordering> {
+        Record::read(mem, blob)?.compare_key(self.name)
     }
 }
 
@@ -75,12 +83,9 @@ impl Probe<2> for Bound<'_> {
 ///
 /// # Errors
 /// [`StoreError::Full`].
-pub fn insert(heap: &mut Heap, root: Cell, score: f64, at: Offset) -> Result<()> {
-    let mem = heap.mem.clone();
+pub fn insert(heap: &mut Heap, root: Cell, (score, name): (f64, &[u8]), at: Offset) -> Result<()> {
     let word = score_word(score);
-    let name = Record::read_metadata(&mem, at)?.key()?;
-    let member = Member { word, name: &name };
-    Order::insert_by(heap, root, &member, &[word, at], &[]).map(|_| ())
+    Order::insert_by(heap, root, &Member { word, name }, &[word, at], &[]).map(|_| ())
 }
 
 /// Repoints a member whose blob was copied to `to`. The blob at `from` must still be readable.
@@ -252,7 +257,7 @@ mod tests {
                 if rng.below(10) < growing {
                     let score = rng.below(9) as usize;
                     let at = member(&mut heap, &name, SCORES[score]);
-                    insert(&mut heap, root, SCORES[score], at).unwrap();
+                    insert(&mut heap, root, (SCORES[score], &name), at).unwrap();
                     scores.insert(name.clone(), (score, at));
                     model.insert((score, name.clone()), at);
                 }

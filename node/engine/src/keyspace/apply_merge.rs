@@ -100,8 +100,8 @@ impl WriteContext<'_> {
         let change = |draft: &mut ZSetEdit<'_, '_>| {
             parts.iter().try_for_each(|(name, part)| match part {
                 Some(ElementValue::Score(score)) => {
-                    let is_new = draft.view()?.score(name)?.is_none();
-                    draft.put(name, *score, is_new)
+                    let old = draft.view()?.score(name)?;
+                    draft.put(name, *score, old)
                 }
                 _ => draft.remove(name).map(drop),
             })

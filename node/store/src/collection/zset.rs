@@ -92,10 +92,19 @@ impl Edit<'_> {
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`].
     pub fn zset_put(&mut self, name: &[u8], score: f64) -> Result<Option<f64>> {
-        assert!(!score.is_nan(), "a score that has no place in an order");
         let old_score = self.tree()?.score(name)?;
+        self.zset_replace(name, old_score, score).map(|()| old_score)
+    }
+
+    /// Like [`Edit::zset_put`] without its lookup, for a member whose score is `old_score`.
+    ///
+    /// # Errors
+    /// As [`Edit::zset_put`].
+    pub fn zset_replace(&mut self, name: &[u8], old_score: Option<f64>, score: f64) -> Result<()> {
+        assert!(!score.is_nan(), "a score that has no place in an order");
+        debug_assert_eq!(self.tree()?.score(name)?, old_score);
         if old_score == Some(score) {
-            return Ok(old_score);
+            return Ok(());
         }
         let key = self.member_key(name);
         let at = self.write_member(&key, &score.to_bits().to_le_bytes())?;
@@ -108,8 +117,7 @@ impl Edit<'_> {
         if let Some(old) = self.link_member_or_free(&key, at)? {
             self.store.free_blob(old)?;
         }
-        zset_order::insert(&mut self.store.heap, cell, score, at)?;
-        Ok(old_score)
+        zset_order::insert(&mut self.store.heap, cell, (score, name), at)
     }
 
     /// Removes a member; returns its score.
@@ -118,13 +126,21 @@ impl Edit<'_> {
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn zset_remove(&mut self, name: &[u8]) -> Result<Option<f64>> {
         let Some(score) = self.tree()?.score(name)? else { return Ok(None) };
+        self.zset_remove_scored(name, score).map(|()| Some(score))
+    }
+
+    /// Like [`Edit::zset_remove`] without its lookup, for a member that has this score.
+    ///
+    /// # Errors
+    /// As [`Edit::zset_remove`].
+    pub fn zset_remove_scored(&mut self, name: &[u8], score: f64) -> Result<()> {
         let cell = self.order_cell();
         zset_order::remove(&mut self.store.heap, cell, score, name)?;
         if let Some(old) = self.unlink_member(name)? {
             self.store.free_blob(old)?;
             self.bytes -= RANK_BYTES;
         }
-        Ok(Some(score))
+        Ok(())
     }
 }
 

@@ -148,7 +148,8 @@ pub(crate) fn add_scored(
             set.apply_size_hint(pairs.len());
             let mut tally = ZAddResult::default();
             for (given, name) in pairs {
-                let decision = options.decide(set.view()?.score(name)?, *given)?;
+                let old = set.view()?.score(name)?;
+                let decision = options.decide(old, *given)?;
                 tally.score = match decision {
                     Decision::Skip => tally.score,
                     Decision::Keep(score) | Decision::Add(score) | Decision::Update(score) => {
@@ -158,11 +159,11 @@ pub(crate) fn add_scored(
                 match decision {
                     Decision::Skip | Decision::Keep(_) => {}
                     Decision::Add(score) => {
-                        set.put(name, score, true)?;
+                        set.put(name, score, old)?;
                         tally.added += 1;
                     }
                     Decision::Update(score) => {
-                        set.put(name, score, false)?;
+                        set.put(name, score, old)?;
                         tally.updated += 1;
                     }
                 }

@@ -53,8 +53,14 @@ impl<'e, 's> ZSetEdit<'e, 's> {
         }
     }
 
-    /// Sets a member's score. `is_new` must be true exactly if the member does not exist yet.
-    pub(crate) fn put(&mut self, name: &[u8], score: f64, is_new: bool) -> Result<(), EditError> {
+    /// Sets a member's score. `old` must be its current one, or `None` if it does not exist.
+    pub(crate) fn put(
+        &mut self,
+        name: &[u8],
+        score: f64,
+        old: Option<f64>,
+    ) -> Result<(), EditError> {
+        let is_new = old.is_none();
         if is_new && (self.limit.is_long(name) || self.view()?.len() >= self.limit.entries) {
             self.recode();
         }
@@ -69,7 +75,7 @@ impl<'e, 's> ZSetEdit<'e, 's> {
                     return Err(EditError::Outgrown);
                 }
             }
-            ZSetStorage::Tree(edit) => drop(edit.zset_put(name, score)?),
+            ZSetStorage::Tree(edit) => edit.zset_replace(name, old, score)?,
         }
         self.changed = true;
         Ok(())
@@ -115,13 +121,14 @@ const REMOVE_BATCH_MEMBERS: u64 = 1024;
 
 fn remove_from_tree(edit: &mut Edit<'_>, span: Range<u64>) -> Result<(), EditError> {
     let mut left = span.end - span.start;
-    let mut names: Vec<Vec<u8>> = Vec::new();
+    let mut members = Vec::new();
     while left > 0 {
         let count = left.min(REMOVE_BATCH_MEMBERS);
         let some = span.start..span.start + count;
-        ZSet::Tree(edit.tree()?).visit(some, false, &mut |name, _| names.push(name.to_vec()))?;
-        for name in names.drain(..) {
-            edit.zset_remove(&name)?;
+        let collect = &mut |name: &[u8], score| members.push((name.to_vec(), score));
+        ZSet::Tree(edit.tree()?).visit(some, false, collect)?;
+        for (name, score) in members.drain(..) {
+            edit.zset_remove_scored(&name, score)?;
         }
         left -= count;
     }
