@@ -72,7 +72,7 @@ fn it_outlasts_its_client_but_not_its_permissions() {
     drop(ada);
     assert!(eventually(TIMEOUT, || admin.say("DBSIZE").int() == Some(0)));
 
-    (0..10).for_each(|part| drop(admin.say(&format!("DEBUG POPULATE 20000 gone:{part}"))));
+    (0..200_000 / KEYS).for_each(|part| populate(admin, &[&format!("gone:{part}")]));
     admin.say("ACL SETUSER bob on >secret ~* +@all");
     let mut bob = node.connect();
     bob.say("AUTH bob secret");
